@@ -155,6 +155,12 @@ impl Audits {
         }
     }
 
+    /// Returns the last audit with the hash of this node, if the log has no hash of a leader for it.
+    pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
+        let audit = self.last.filter(|audit| audit.theirs.is_none())?;
+        Some((audit.at, audit.ours?))
+    }
+
     /// Returns the last audit, if a leader has found another hash than this node.
     pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
         let audit = self.last?;

@@ -9,6 +9,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
+use crate::node::divergence::comparison::publish;
 use crate::node::executor::{TaskKind, calls};
 use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::HashPoll;
@@ -241,11 +242,23 @@ impl Core<'_> {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 state.verdict.note_hashes(cx, cx.config.id, at, hashes);
-                crate::node::divergence::comparison::publish(cx, &state.binary_versions, at, hashes);
+                publish(cx, &state.binary_versions, at, hashes);
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
             Some(_) | None => {}
+        }
+    }
+
+    /// Audits -> raft: completes the audit of a former leader. The next one may be far off, and an idle cluster has none.
+    pub(super) fn take_over_audit(&mut self) {
+        if let Some((at, hash)) = self.state.audits.unpublished() {
+            publish(
+                &mut self.cx,
+                &self.state.binary_versions,
+                at,
+                Hashes { answers: None, state: Some(hash) },
+            );
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::application::state_machine::{Frozen, RestoreError, StateMachine};
 use crate::node::tests::cluster::Cluster;
-use crate::node::{Caller, Request};
+use crate::node::{Caller, Message, Request};
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]
@@ -185,4 +185,25 @@ fn a_large_state_is_compared_without_being_encoded_on_the_task_of_its_node() {
     assert!(!cluster.events.iter().any(|(_, event)| matches!(event, Event::Diverged(_))));
     assert!(finds_a_difference(&mut cluster));
     assert!(cluster.nodes.values().all(|node| node.state_machine().encoded.get() == 1));
+}
+
+#[test]
+fn new_leader_completes_the_audit_of_its_predecessor() {
+    let mut cluster = padded();
+    cluster.execute("1000000");
+    cluster.pass(Duration::from_secs(60));
+    let leader = cluster.leader();
+    let before = cluster.nodes[&leader].indexes().unwrap().last.value();
+    // The command, a mark, its hashes and the audit arrive, but not the leader's hash for the audit.
+    cluster.loses = Box::new(move |_, message| {
+        matches!(message, Message::Raft(raft::Message { body: raft::Body::Append { entries, .. }, .. })
+            if entries.iter().any(|entry| entry.at.index.value() > before + 4))
+    });
+    cluster.execute("differ");
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.nodes.values().all(|node| node.machine_status().difference.is_none()));
+    cluster.stop(leader);
+    cluster.loses = Box::new(|_, _| false);
+    cluster.pass(Duration::from_secs(10));
+    assert!(cluster.nodes.values().any(|node| node.machine_status().difference.is_some()));
 }
