@@ -60,7 +60,8 @@ impl Floor {
                 if smoothed > shortest + queue / 2 {
                     self.queued_at = Some(self.delivered);
                 }
-                let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 8 < self.delivered);
+                // The margin alone gains up to a quarter while another flow stalls for one round trip.
+                let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
                 self.margin = if is_freed { self.delivered } else { scale(self.delivered, queue, shortest) };
             }
             self.round = (now, 0);
