@@ -273,8 +273,8 @@ impl PartitionManager {
 
     /// Creates a topic, and places its replicas on the active nodes.
     ///
-    /// This is idempotent: it succeeds if an identical topic exists. On a new cluster, call
-    /// [`wait_for_nodes`](Self::wait_for_nodes) first.
+    /// This is idempotent: it succeeds if an identical topic exists, for which `Recovery::Balanced` counts as
+    /// `Manual`. On a new cluster, call [`wait_for_nodes`](Self::wait_for_nodes) first.
     ///
     /// # Errors
     ///

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use rivven_cluster::PartitionManager;
 use rivven_cluster::client::{ClientError, NewTopic, PartitionError, TopicChanges};
 use rivven_cluster::id::TopicId;
-use rivven_cluster::partition::metadata::{Command, Metadata, NodeState, Refusal, TopicSpec};
+use rivven_cluster::partition::metadata::{Command, Metadata, NodeState, Recovery, Refusal, TopicSpec};
 use rivven_cluster::primitives::{lock, to_usize};
 use tokio::time::Instant;
 
@@ -153,7 +153,8 @@ async fn create_topic(
     }
     actor.claim(meanwhile, created, move |created, state| {
         let found = state.topics.named(&spec.name);
-        let same = found.filter(|(_, it)| it.spec == spec && it.partitions == partitions);
+        let same =
+            found.filter(|(_, it)| effective(&it.spec) == effective(&spec) && it.partitions == partitions);
         Some(match created {
             Ok(id) => same.is_some_and(|(same, _)| same == *id),
             Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
@@ -163,6 +164,12 @@ async fn create_topic(
         })
     });
     Some(())
+}
+
+/// Returns the settings that are in effect: `Balanced` acts like `Manual`.
+fn effective(spec: &TopicSpec) -> TopicSpec {
+    let recovery = if spec.recovery == Recovery::Balanced { Recovery::Manual } else { spec.recovery };
+    TopicSpec { recovery, ..spec.clone() }
 }
 
 async fn configure(
