@@ -96,6 +96,7 @@ impl Keys {
         let reads_history =
             operations.iter().any(|it| matches!(it, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
+            self.model.level = applied.level;
             return;
         }
         let expected = self.model.transact(applied, transaction);

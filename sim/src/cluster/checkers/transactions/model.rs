@@ -33,7 +33,8 @@ pub(crate) struct Model {
     pub(crate) changes: Vec<Change<Entry>>,
     /// The first transaction, with which the history begins.
     pub(crate) first: Option<Applied>,
-    level: u16,
+    /// Feature level of the last command, even if that was refused.
+    pub(crate) level: u16,
 }
 
 impl Model {
