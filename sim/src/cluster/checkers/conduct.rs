@@ -68,6 +68,7 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
+        self.is_full.insert(node, machine.accepts_only_deletions());
         let lease = machine.read_lease(local).zip(machine.membership());
         self.count_all(Rule::ReadLeases, lease.is_some().into());
         let led =

@@ -33,7 +33,7 @@ impl Checkers {
     /// Checks that the cluster has recovered after the faults. `others` are the nodes that are not lost.
     /// - The cluster has formed.
     /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
-    /// - They have applied everything that any node has applied.
+    /// - They have applied everything that any node has applied, and none takes its disk for full.
     /// - No membership change is half done, and no removal is pending unless it would lose records.
     /// - The sessions of the coordination workload have ended.
     /// - Nodes that gossip see each other as live.
@@ -69,6 +69,9 @@ impl Checkers {
             others.iter().find_map(|node| Some((node, self.commands.first_gap(*node)?)))
         {
             return Err(format!("node {node} has not executed what others have, from {index} on"));
+        }
+        if let Some(node) = others.iter().find(|node| self.is_full.get(node) == Some(&true)) {
+            return Err(format!("node {node} still accepts only deletions"));
         }
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));

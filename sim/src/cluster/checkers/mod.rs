@@ -80,6 +80,7 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::acknowledged::Acknowledged;
 pub use self::after_loss::AfterLoss;
@@ -223,6 +224,8 @@ pub struct Checkers {
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     suspects: BTreeSet<u64>,
+    /// Whether each node takes its disk for full.
+    is_full: SortedMap<u64, bool>,
     /// Nodes with records that have decayed.
     decayed: BTreeSet<u64>,
     /// Description of damage that could be repaired, and is still there.
