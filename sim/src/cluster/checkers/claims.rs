@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rivven_cluster::raft::Entry;
+use rivven_cluster::raft::{BIRTH, Entry};
 
 use super::model::{Claim, Replayed, State, Topics, When};
 use super::{Checkers, Exemption, Restored, Rule};
@@ -10,7 +10,15 @@ use super::{Checkers, Exemption, Restored, Rule};
 impl Checkers {
     /// Records what the result of a call says about the cluster.
     pub(crate) fn claimed(&mut self, claim: Claim) {
-        if let Some(model) = &mut self.model {
+        // There is no state before the first entry.
+        let has_state = match claim.when {
+            When::At(index) => index > BIRTH.index,
+            When::Since(_) | When::InBranchOf(_) => self.last > BIRTH.index,
+            When::Never => true,
+        };
+        if !has_state {
+            self.exempt(Exemption::UncheckedRead);
+        } else if let Some(model) = &mut self.model {
             model.claim(claim, self.last);
         }
     }

@@ -158,11 +158,12 @@ exemptions! {
     LostNodesUnreachable "clients do not reach a lost node that has returned"
         guarantee("accept writes before they meet the new cluster"),
     SparedDisk "scrubs, repairs, tidying and databases meet only some of the disk faults" OPERATIONS,
-    UncheckedRead "a read is not judged that precedes the first transaction, the ledger or a group's first record" WIDER_RULES,
+    UncheckedRead "a read is not judged that precedes the first entry or transaction, the ledger or a group's first record" WIDER_RULES,
     UncheckedCopy "a replica, database or backup that has lost data once is not judged complete" WIDER_RULES,
     EarlyFault "the first feature level is not judged after an early fault"
         compatibility("unless an initial member stops in the first 10 s"),
     SlowSnapshot "a caller stops waiting for a snapshot" WIDER_RULES,
+    SlowHandOver "on slow disks, a cluster need not have a leader soon after an operator's transfer" WIDER_RULES,
     OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
         compatibility("Restricting a client ends the leases that it opened below level 5."),
 }

@@ -108,15 +108,7 @@ impl Model {
     }
 
     pub(super) fn claim(&mut self, claim: Claim, last: LogIndex) {
-        // There is no state before the first entry.
-        let has_state = match claim.when {
-            When::At(index) => index > BIRTH.index,
-            When::Since(_) | When::InBranchOf(_) => last > BIRTH.index,
-            When::Never => true,
-        };
-        if has_state {
-            self.claims.push((claim, last));
-        }
+        self.claims.push((claim, last));
     }
 
     /// Judges all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.

@@ -8,7 +8,7 @@ use super::network::link_down;
 use super::process::Process;
 use super::{World, place};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
@@ -118,10 +118,22 @@ impl<A: Application> World<A> {
 
     pub(super) fn end_ailment(&mut self, host: u64, what: Ailment) {
         if self.ailment.is_some() {
+            if what == Ailment::SlowDisks && self.is_handing_over() {
+                self.checkers.exempt(Exemption::SlowHandOver);
+            }
             let verdict = self.judge_ailment(host, what).or_else(|what| broken(Rule::Diagnosis, what));
             self.checkers.judge(Rule::Diagnosis, verdict);
         }
         self.ailment = None;
+    }
+
+    /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
+    fn is_handing_over(&self) -> bool {
+        self.scenario.faults.iter().any(|window| {
+            let until = window.ends + 4 * self.scenario.shape.election_max;
+            window.fault.kind() == FaultKind::HandOver
+                && (window.begins..until).contains(&(self.now / MILLISECOND))
+        })
     }
 
     fn judge_ailment(&self, host: u64, what: Ailment) -> Result<(), String> {
@@ -141,13 +153,7 @@ impl<A: Application> World<A> {
                     || sick.is_none_or(|node| node.health().write_time.as_millis() < patience.into())
             }
             Ailment::SlowDisks => {
-                // An operator's handover takes three slow writes, each as long as an election timeout.
-                let is_handing_over = self.scenario.faults.iter().any(|window| {
-                    let until = window.ends + 4 * self.scenario.shape.election_max;
-                    window.fault.kind() == FaultKind::HandOver
-                        && (window.begins..until).contains(&(self.now / MILLISECOND))
-                });
-                (leader.is_some() || is_handing_over)
+                (leader.is_some() || self.is_handing_over())
                     && problems.iter().any(|(_, it)| it.kind() == "disk_slow")
             }
             Ailment::Nat => own("unanswered") && about("unreachable"),
