@@ -39,6 +39,15 @@ impl Controller {
         }
     }
 
+    /// Notes that all nodes but this one are fit to lead. The simulator calls it in place of their reports.
+    #[cfg(feature = "knobs")]
+    #[doc(hidden)]
+    pub fn set_unfit(&mut self, now: Instant, unfit: NodeId) {
+        let delay = self.settings.silence_max;
+        let slow = Speed { delay, delay_to_beat: Some(delay / 2), lacks_state: false };
+        self.set_speeds(now, &|node| if node == unfit { slow } else { Speed::default() });
+    }
+
     /// Notes the leader of a partition that has changed.
     pub(super) fn note_leader(&mut self, partition: &Partition) {
         if let Some(first) = partition.replicas.first()

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The metadata must accept exactly the valid commands and the consistent snapshots. After the faults end, the
-//! controller must restore every partition, and evacuate a node that is draining or lost.
+//! controller must restore every partition, evacuate a node that is draining or lost, and replace an unfit leader.
 
 mod commands;
 mod limits;

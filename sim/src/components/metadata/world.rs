@@ -95,6 +95,30 @@ impl World {
             limits::check_sizes(&mut self.draws, &self.log);
         }
         limits::check_settings(&mut self.draws);
+        self.make_leader_unfit();
+    }
+
+    /// Drains some nodes, and makes one unfit. It must stop leading each partition that has another in-sync replica.
+    fn make_leader_unfit(&mut self) {
+        let unfit = any_node(&mut self.draws);
+        for node in any_nodes(&mut self.draws) {
+            let seen = self.log.metadata.node(node).map(|record| record.changed).unwrap_or_default();
+            self.apply(&Command::SetDraining { node, seen, is_draining: true });
+        }
+        for _ in 0..HEALING_TICKS {
+            self.controller.set_unfit(self.now, unfit);
+            self.tick();
+            self.deliver();
+            if self
+                .log
+                .metadata
+                .all_partitions()
+                .all(|(_, it)| it.leader != Some(unfit) || it.in_sync == [unfit])
+            {
+                return;
+            }
+        }
+        panic!("node {unfit} is unfit, and still leads a partition with another in-sync replica");
     }
 
     fn inject_fault(&mut self) {
