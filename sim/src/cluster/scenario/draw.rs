@@ -110,6 +110,7 @@ impl Shape {
             self.restricts = stream.chance(1, 5);
             self.suspends_access = self.restricts && stream.chance(2, 3);
         }
+        self.has_noisy_neighbor = !is_pure && !self.has_defaults && stream.chance(1, 5);
     }
 
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.

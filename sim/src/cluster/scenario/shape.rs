@@ -67,6 +67,9 @@ pub struct Shape {
     /// Whether the certificate authority (CA) is rotated during the faults.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub renews_certificates: bool,
+    /// Whether another host exceeds the connection limits of the nodes, in the turmoil world.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_noisy_neighbor: bool,
     /// Lifetime of all certificates in the turmoil world, which are renewed halfway; 0 if they do not expire.
     #[serde(default)]
     pub certificate_seconds: u16,

@@ -89,6 +89,7 @@ impl Shrink for Scenario {
             })
         },
         |scenario| changed(scenario, |shape| shape.distance = 0),
+        |scenario| changed(scenario, |shape| shape.has_noisy_neighbor = false),
         |scenario| changed(scenario, |shape| shape.has_default_methods = false),
         |scenario| changed(scenario, |shape| shape.explorers = 0),
         |scenario| changed(scenario, |shape| shape.is_monitored = false),

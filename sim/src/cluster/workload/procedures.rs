@@ -214,7 +214,8 @@ impl Operator {
     /// Runs `join` on a host while `token sign` runs next to the CA key.
     async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
         let members = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
-        let mut config = JoinConfig::new(token.clone(), members.collect(), address_of(host));
+        let pasted = format!("'{token}'\n").parse().expect("a token survives its text");
+        let mut config = JoinConfig::new(pasted, members.collect(), address_of(host));
         config.timeout = timeout;
         let meanwhile = self.actor.meanwhile();
         let signs = async {

@@ -53,7 +53,8 @@ impl LinkSocket {
         let any: IpAddr =
             if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let link = Arc::new(UdpSocket::bind((any, port)).await?);
-        let mailbox = SimSocket::bind(host, link.local_addr()?.port(), datagrams.clone())?;
+        let mailbox =
+            SimSocket::bind(datagrams.address_of(host)?, link.local_addr()?.port(), datagrams.clone())?;
         let arrivals = Arrivals { next: readable(&link), buffer: vec![0; PACKET_BYTES_MAX] };
         Ok(LinkSocket { mailbox, datagrams, plan, link, arrivals: Mutex::new(arrivals) })
     }

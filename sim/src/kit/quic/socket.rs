@@ -12,7 +12,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
@@ -127,10 +127,14 @@ impl Datagrams {
         }
     }
 
-    fn bind(&self, host: Host, port: u16) -> io::Result<SocketAddr> {
+    /// Returns the IP address of a host.
+    pub(crate) fn address_of(&self, host: Host) -> io::Result<IpAddr> {
+        let placed = lock(&self.post).hosts.iter().find(|(_, placed)| **placed == host).map(|(ip, _)| *ip);
+        placed.ok_or(io::ErrorKind::AddrNotAvailable.into())
+    }
+
+    fn bind(&self, ip: IpAddr, port: u16) -> io::Result<SocketAddr> {
         let mut post = lock(&self.post);
-        let placed = post.hosts.iter().find(|(_, placed)| **placed == host);
-        let ip = placed.map(|(ip, _)| *ip).ok_or(io::ErrorKind::AddrNotAvailable)?;
         let free = |port: &u16| !post.bound.contains(&SocketAddr::new(ip, *port));
         let port = if port == 0 { (FIRST_PORT..u16::MAX).find(free) } else { Some(port).filter(free) };
         let address = SocketAddr::new(ip, port.ok_or(io::ErrorKind::AddrInUse)?);
@@ -152,8 +156,8 @@ pub(crate) struct SimSocket {
 
 impl SimSocket {
     /// Binds `port` (0 for any free port) on a host.
-    pub(crate) fn bind(host: Host, port: u16, datagrams: Datagrams) -> io::Result<SimSocket> {
-        let address = datagrams.bind(host, port)?;
+    pub(crate) fn bind(ip: IpAddr, port: u16, datagrams: Datagrams) -> io::Result<SimSocket> {
+        let address = datagrams.bind(ip, port)?;
         let alarm = Mutex::new(Box::pin(sleep_until(Instant::now())));
         Ok(SimSocket { address, datagrams, alarm })
     }
@@ -204,7 +208,8 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.address.port()))
+        // With a wildcard, gossip would ask the real operating system which addresses are its own.
+        Ok(self.address)
     }
 
     fn may_fragment(&self) -> bool {

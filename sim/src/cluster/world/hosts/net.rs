@@ -62,8 +62,19 @@ impl NetworkState {
         entropy: Seed,
         turnstile: Turnstile,
     ) -> io::Result<Environment> {
+        self.environment_at(self.datagrams.address_of(host)?, port, entropy, turnstile)
+    }
+
+    /// The same at any address. One that no host has meets the faults of the clients.
+    pub(crate) fn environment_at(
+        &self,
+        ip: IpAddr,
+        port: u16,
+        entropy: Seed,
+        turnstile: Turnstile,
+    ) -> io::Result<Environment> {
         Ok(Environment {
-            socket: Arc::new(SimSocket::bind(host, port, self.datagrams.clone())?),
+            socket: Arc::new(SimSocket::bind(ip, port, self.datagrams.clone())?),
             runtime: Arc::new(PausableRuntime(turnstile)),
             resolver: Arc::new(SimResolver(self.clone())),
             crypto: provider(),

@@ -11,10 +11,10 @@ use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinErro
 use rivven_cluster::rng::Seed;
 use tokio::task::JoinSet;
 
+use super::neighbor::Neighbor;
 use super::renewal::Renewals;
 use super::shared::{Enrolled, Shared};
 use super::worker::Worker;
-use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::programs::Programs;
 use crate::cluster::workload::stage::{Actor, WorkloadEnvironment};
@@ -64,23 +64,19 @@ impl WorkloadEnvironment for ClientHost {
 }
 
 /// Returns the actor of the application in the process of a node. It uses only the client of that node.
-pub(super) fn embedded_actor<A>(shared: &Shared<A>, node: u64, seed: Seed) -> Actor {
+pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
     let mut actor = shared.stage.actor(&client_host(shared, Vec::new()), seed);
     actor.node = Some(node);
     actor
 }
 
-fn client_host<A>(shared: &Shared<A>, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
+fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
     let (wires, renewals, enrolled) = (shared.site.wires.clone(), shared.renewals, shared.enrolled.clone());
     Arc::new(ClientHost { wires, renewals, addresses, enrolled })
 }
 
 /// Runs all clients until their work is done.
-pub(super) async fn run_clients<A>(shared: Shared<A>, scenario: Scenario) -> Result<(), Box<dyn Error>>
-where
-    A: Application + Send + 'static,
-    A::Memory: Send,
-{
+pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<(), Box<dyn Error>> {
     let Shared { site: Site { seed, shape, trace, .. }, app, stage, history, .. } = shared.clone();
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved = Names { have_moved: true, ..Names::default() };
@@ -100,6 +96,10 @@ where
         let (app, history, trace, actor) =
             (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&host, seed));
         tasks.spawn(Worker { number, app, hasty, patient, history, trace, actor }.run(seed));
+    }
+    if shape.has_noisy_neighbor {
+        let actor = stage.actor(&host, seed);
+        tasks.spawn(Neighbor { actor, wires: shared.site.wires.clone(), renewals: shared.renewals }.run());
     }
     while let Some(ended) = tasks.join_next().await {
         ended?;

@@ -24,6 +24,7 @@ use crate::cluster::checkers::{Checkers, Exemption, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
 use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::embedder::Embedder;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::clock::sim_nanos;
@@ -48,15 +49,11 @@ enum Exit {
 }
 
 /// Runs the processes of a node, one after the other, while the host is on.
-pub(super) async fn run_node<A>(
-    shared: Shared<A>,
+pub(super) async fn run_node(
+    shared: Shared,
     host: u64,
     installation: Installation,
-) -> Result<(), Box<dyn Error>>
-where
-    A: Application + Send + 'static,
-    A::Machine: Send,
-{
+) -> Result<(), Box<dyn Error>> {
     let hardware = &installation.hardware;
     let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_nanos() / 1_000_000);
     tokio::time::sleep(Duration::from_millis(arrives)).await;
@@ -88,7 +85,7 @@ where
 }
 
 /// Returns the configuration with which a node starts at this time.
-fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
+fn config_of(shared: &Shared, host: u64) -> Config {
     let (roster, names) = (lock(&shared.roster), *lock(&shared.site.wires.names));
     let features = roster.features(host, sim_nanos() / 1_000_000);
     lock(&shared.site.checkers).understands(roster.id(host), features);
@@ -102,11 +99,7 @@ fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
 }
 
 /// Runs one process until it ends. Fails if it does not start.
-async fn run_process<A>(shared: Shared<A>, host: u64, installation: Installation) -> Result<Exit, Exit>
-where
-    A: Application + Send + 'static,
-    A::Machine: Send,
-{
+async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
     let Installation { hardware, certificate, stop: stop_signal, past } = installation;
     let id = lock(&shared.roster).id(host);
     *lock(&hardware.started) += 1;
@@ -122,7 +115,10 @@ where
     let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
     let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
-    let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
+    let mut builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
+    if shared.site.shape.has_noisy_neighbor {
+        builder.limits = super::neighbor::LIMITS;
+    }
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
@@ -194,12 +190,12 @@ async fn serve(
 }
 
 /// Opens the state machine of a release on the disk of a host.
-fn open_machine<A: Application>(
-    shared: &Shared<A>,
+fn open_machine(
+    shared: &Shared,
     hardware: &Hardware,
     host: u64,
     release: u16,
-) -> Result<Recorded<A::Machine>, Exit> {
+) -> Result<Recorded<<DefaultApp as Application>::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let opened = database.open(&shared.app, release);
     let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.site.checkers));
@@ -234,7 +230,7 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
-fn exit_of<A>(shared: &Shared<A>, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
+fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
     let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.site.checkers), error.to_string());
     match error {

@@ -6,6 +6,7 @@
 
 mod clients;
 mod host;
+mod neighbor;
 mod operations;
 mod orders;
 mod phases;

@@ -70,7 +70,7 @@ pub(super) struct Operation {
 
 pub(super) struct Run {
     pub(super) scenario: Scenario,
-    pub(super) shared: Shared<DefaultApp>,
+    pub(super) shared: Shared,
     hosts: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::renewal::Renewals;
 use crate::cluster::app::history::History;
+use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::embedder::Past;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -19,9 +20,9 @@ use crate::cluster::world::roster::Roster;
 
 /// State that all hosts of a run share.
 #[derive(Clone)]
-pub(super) struct Shared<A> {
+pub(super) struct Shared {
     pub(super) site: Site,
-    pub(super) app: A,
+    pub(super) app: DefaultApp,
     /// Whether the application keeps its state on disk.
     pub(super) is_on_disk: bool,
     pub(super) roster: Arc<Mutex<Roster>>,

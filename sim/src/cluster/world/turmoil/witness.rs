@@ -14,14 +14,14 @@ use crate::cluster::workload::stage::Phase;
 use crate::cluster::world::flights::Flights;
 
 /// An observer of one process.
-pub(super) struct Witness<A> {
+pub(super) struct Witness {
     node: u64,
-    shared: Shared<A>,
+    shared: Shared,
     ring: Option<Ring>,
 }
 
-impl<A> Witness<A> {
-    pub(super) fn new(node: u64, shared: Shared<A>) -> Witness<A> {
+impl Witness {
+    pub(super) fn new(node: u64, shared: Shared) -> Witness {
         let ring = shared.site.shape.records_flights.then(|| Flights::of(shared.site.seed).ring());
         Witness { node, shared, ring }
     }
@@ -31,7 +31,7 @@ impl<A> Witness<A> {
     }
 }
 
-impl<A, S: StateMachine> Observer<S> for Witness<A> {
+impl<S: StateMachine> Observer<S> for Witness {
     fn input(&mut self, now: Instant, input: &Input) {
         if let Some(ring) = &mut self.ring {
             ring.input(now, input);
@@ -68,7 +68,7 @@ impl<A, S: StateMachine> Observer<S> for Witness<A> {
     }
 }
 
-impl<A> Drop for Witness<A> {
+impl Drop for Witness {
     fn drop(&mut self) {
         self.end_recording();
     }

@@ -12,14 +12,15 @@ use tokio::time::timeout;
 use crate::cluster::app::history::{History, Outcome};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};
 
 /// One client.
-pub(super) struct Worker<A> {
+pub(super) struct Worker {
     pub(super) number: u64,
-    pub(super) app: A,
+    pub(super) app: DefaultApp,
     /// Its clients during the faults, and after them.
     pub(super) hasty: Client,
     pub(super) patient: Client,
@@ -28,11 +29,11 @@ pub(super) struct Worker<A> {
     pub(super) actor: Actor,
 }
 
-impl<A: Application> Worker<A> {
+impl Worker {
     /// Sends calls until the workload ends.
     pub(super) async fn run(self, seed: Seed) {
         let mut choices = seed.stream("workload", self.number);
-        let mut memory = A::Memory::default();
+        let mut memory = Default::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let (mut session, mut was_calm) = (None, false);
         let lifetime = self.actor.shape().session_lifetime();

@@ -1,0 +1,102 @@
+//! A noisy neighbor: one more host, whose clients exceed the connection limits of a node, or have the wrong certificates.
+//!
+//! It is no fault, so all rules about the other clients still hold.
+
+use core::time::Duration;
+use std::net::{IpAddr, Ipv4Addr};
+
+use bytes::Bytes;
+use rivven_cluster::node::{Caller, Request};
+use rivven_cluster::quic::{Authority, Client, ClientConfig, ConnectionLimits, Credentials, Identity};
+use rivven_cluster::rng::{Seed, Stream};
+use tokio::task::JoinSet;
+
+use super::renewal::Renewals;
+use crate::cluster::checkers::Rule;
+use crate::cluster::workload::stage::{Actor, Phase, WorkloadEvent};
+use crate::cluster::world::hosts::net::NetworkState;
+use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::identities::{authority, cluster};
+use crate::cluster::world::names::Names;
+
+const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+/// The limits of the nodes. A quarter of each is enough for the other clients.
+pub(super) const LIMITS: ConnectionLimits = ConnectionLimits {
+    connections_max: 400,
+    client_connections_max: 200,
+    handshakes_max: 8,
+    requests_per_stream_max: 256,
+    requests_max: 400,
+    callers_bytes_max: 4 * 1024 * 1024,
+    frame_timeout: Duration::from_secs(30),
+};
+
+pub(super) struct Neighbor {
+    pub(super) actor: Actor,
+    pub(super) wires: NetworkState,
+    pub(super) renewals: Renewals,
+}
+
+impl Neighbor {
+    pub(super) async fn run(self) {
+        let actor = &self.actor;
+        while !actor.is_over() {
+            let valid = self.renewals.credentials(Caller::Client);
+            let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
+            // During the faults, a node may lose some connections, and then has room for others.
+            let is_calm = actor.phase() == Phase::Healed;
+            let share = LIMITS.client_connections_max / 2;
+            match actor.below(4) {
+                0 => {
+                    let served = self.burst(&valid, share + 5, &[Request::Status]).await;
+                    if is_calm && served > share {
+                        let what = format!("one host has {served} connections to a node, of at most {share}");
+                        actor.report(WorkloadEvent::Violated(Rule::Resources, what));
+                    }
+                }
+                1 => _ = self.burst(&valid, 1, &vec![query(1); LIMITS.requests_max]).await,
+                2 => _ = self.burst(&valid, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)]).await,
+                _ => {
+                    if self.burst(&self.invalid_credentials(&valid), 30, &[Request::Status]).await > 0 {
+                        let what = "a node has answered a client of another CA or cluster".to_owned();
+                        actor.report(WorkloadEvent::Violated(Rule::Access, what));
+                    }
+                }
+            }
+            actor.pause(200, 1500).await;
+        }
+    }
+
+    fn invalid_credentials(&self, valid: &Credentials) -> Credentials {
+        let mut identity = Identity { caller: Caller::Client, cluster: cluster() };
+        let issued = if self.actor.one_in(3) {
+            identity.cluster = "other".parse().expect("a valid name");
+            authority(0).issue(identity)
+        } else {
+            Authority::for_simulation("other", Seed::new(2)).and_then(|other| other.issue(identity))
+        };
+        let issued = issued.expect("a valid identity");
+        if self.actor.one_in(3) { issued } else { issued.trusting(valid) }
+    }
+
+    /// Lets so many new clients each send all these requests to one node at once. Returns the number of replies.
+    async fn burst(&self, credentials: &Credentials, count: usize, requests: &[Request]) -> usize {
+        let node = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
+        let config = ClientConfig { addresses: vec![node.clone()], timeout: self.actor.millis(20, 1000) };
+        let mut calls = JoinSet::new();
+        for _ in 0..count {
+            let seed = Seed::new(self.actor.draw(Stream::draw));
+            let environment = self.wires.environment_at(ADDRESS, 0, seed, Turnstile::default());
+            let client = Client::open(&environment.expect("a port is free"), credentials, config.clone());
+            let client = client.expect("the credentials are well-formed");
+            for request in requests.iter().cloned() {
+                let client = client.clone();
+                let node = node.clone();
+                // The result keeps the connection open until all calls have ended.
+                calls.spawn(async move { client.request(&node, request).await.map(|_| client) });
+            }
+        }
+        calls.join_all().await.iter().flatten().count()
+    }
+}
