@@ -18,7 +18,7 @@
 //! | `damage` | damage and full disks, then scrubs, repairs, salvage, backups and restores | A store returns what was written, or an error that the damage explains. |
 //! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer comes from whole rows at its index. Recoveries and restores agree. |
 //! | `machines` | a log of commands at each feature level, for two replicas | The replica that restores snapshots equals the other, and both follow a model. |
-//! | `inputs` | names, addresses, grants, settings, secrets and flight recordings | Each is accepted exactly if an independent rule says so. Secrets are redacted, and recordings replay. |
+//! | `inputs` | names, addresses, grants, settings, secrets, certificates, the arguments of calls, and flight recordings | Each is accepted exactly if an independent rule says so. Secrets are redacted, and recordings replay. |
 //!
 //! A quarter of the seeds of `raft` and an eighth of those of `nodes` also forge messages that no receiver can detect.
 //! These runs require neither agreement nor progress. `nodes` allows the rejection of any request, and `records` checks
@@ -49,6 +49,7 @@ pub mod replicas;
 mod shared;
 pub mod stores;
 pub mod swim;
+mod wire;
 
 use rivven_cluster::sorted_map::SortedMap;
 

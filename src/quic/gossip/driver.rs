@@ -13,7 +13,7 @@ use super::{Gossip, Incoming, PendingAnswers};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine as _;
 use crate::base::time::Instant;
-use crate::driver::{Clock as _, TokioClock};
+use crate::driver::Clock;
 use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
 
 /// Maximum number of commands that wait. Beyond it, their senders wait.
@@ -43,7 +43,7 @@ pub(in crate::quic) struct Controls {
 /// Starts the task that runs a member.
 pub(in crate::quic) fn start(
     swim: Swim,
-    clock: TokioClock,
+    clock: Box<dyn Clock + Send>,
     gossip: Gossip,
     received: mpsc::Receiver<Incoming>,
     events: broadcast::Sender<Event>,
@@ -59,7 +59,7 @@ pub(in crate::quic) fn start(
 /// State of the task.
 struct Driver {
     swim: Swim,
-    clock: TokioClock,
+    clock: Box<dyn Clock + Send>,
     gossip: Gossip,
     events: broadcast::Sender<Event>,
     living: watch::Sender<Lifecycle>,

@@ -12,7 +12,7 @@ use super::Gossip;
 use super::driver::{self, Command, Controls};
 use super::port::Port;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
-use crate::driver::{Clock as _, TokioClock};
+use crate::driver::{Clock, TokioClock};
 use crate::node::Caller;
 use crate::quic::connection::endpoint::{self, EndpointRole};
 use crate::quic::{
@@ -229,7 +229,18 @@ impl SwimNode {
     /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
     pub async fn new(config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let mut environment = Environment::system(config.bind_addr).map_err(bind)?;
+        let environment = Environment::system(config.bind_addr).map_err(bind)?;
+        SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
+    }
+
+    /// Starts a member on this socket and this clock, which the simulator supplies.
+    #[doc(hidden)]
+    pub fn start_on(
+        config: &SwimConfig,
+        mut environment: Environment,
+        clock: Box<dyn Clock + Send>,
+    ) -> Result<SwimNode, SwimNodeError> {
+        let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
         let port = Port::take_over(&mut environment.socket).map_err(bind)?;
         let listening = environment.socket.local_addr().map_err(bind)?;
         let address = config.advertise_addr.unwrap_or(listening);
@@ -240,17 +251,16 @@ impl SwimNode {
         if address.is_ipv6() != listening.is_ipv6() && !is_for_both {
             return Err(SwimNodeError::Family { advertised: address, listening });
         }
-        let (id, cluster, credentials) = identify(&config, &environment)?;
+        let (id, cluster, credentials) = identify(config, &environment)?;
         let resumed = Arc::default();
         let (endpoint, renewable) =
             endpoint::open(&environment, &credentials, &EndpointRole::Gossip(Arc::clone(&resumed)))?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
-        let clock = TokioClock::start();
         let boot =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let swim = plan(&config, id, cluster.clone(), address, boot)?;
+        let swim = plan(config, id, cluster.clone(), address, boot)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(swim, start, clock.now())?;

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "credentials are read from files")]
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use rivven_cluster::access::CertificateId;
@@ -27,8 +28,14 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     // The sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
     let has_old = draws.chance(1, 2);
-    for holder in [latest.clone()].into_iter().chain(has_old.then_some(old)) {
+    for holder in [latest.clone()].into_iter().chain(has_old.then(|| old.clone())) {
+        // An earlier key passes its mode on, but an empty file does not make a key public.
+        let (earlier, mode) = *pick(draws, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
+        fs::write(path("own.key"), earlier).expect("a writable directory");
+        fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
         holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
+        let found = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
+        assert_eq!(found, if earlier.is_empty() { 0o600 } else { mode }, "the mode of a key");
         files[1].push(text("own.pem"));
         files[2].push(text("own.key"));
     }
@@ -45,8 +52,18 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     let read = Credentials::read(&trusted, &certificate, &key);
     assert_eq!(read.is_ok(), is_sound, "wrong verdict on {names:?}: {read:?}");
     let Ok(read) = read else { return marks.add(Mark::CredentialsRefused, 1) };
-    assert!(read == latest, "{names:?} were read as other credentials");
+    assert!(read == latest && read != old, "{names:?} were read as other credentials");
     assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
+
+    assert!(read != read.clone().trusting(&credentials(Holder { principal, certificate: 2 }, 1)));
+    let unusable = directory.path().join(pick(draws, &["absent", ".", "loop"]));
+    std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
+    assert!(Credentials::read(&trusted, &unusable, &key).is_err(), "{unusable:?} was read");
+    assert_eq!(
+        read.write(&unusable, &unusable).is_ok(),
+        unusable.ends_with("absent"),
+        "writing {unusable:?}"
+    );
 
     // A service may read its file through another name.
     let link = if draws.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
@@ -68,7 +85,7 @@ fn damage(draws: &mut Stream, files: &mut [Vec<String>; 3]) {
 }
 
 /// Writes sections in a random order, as one of several editors would.
-fn save(draws: &mut Stream, path: &Path, mut sections: Vec<String>) {
+pub(super) fn save(draws: &mut Stream, path: &Path, mut sections: Vec<String>) {
     sections.sort_by_cached_key(|_| draws.draw());
     let line_break = *pick(draws, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);

@@ -3,6 +3,8 @@
 //! Each verdict is compared with an independent statement of its rule: valid input is accepted and survives a round
 //! trip, and invalid input is refused. A cluster of one node receives the changes of the policy, and records the flights.
 
+mod authorities;
+mod clients;
 mod credentials;
 mod flights;
 mod grants;
@@ -23,7 +25,7 @@ use crate::kit::runtime::panics::caught;
 type Check = fn(&mut Stream, &mut Counts);
 
 /// The checks, each with its name and the number of its cases in a seed.
-const CHECKS: [(&str, u64, Check); 8] = [
+const CHECKS: [(&str, u64, Check); 10] = [
     ("names", 40, names::check),
     ("secrets", 8, secrets::check),
     ("grants", 40, grants::check),
@@ -31,6 +33,8 @@ const CHECKS: [(&str, u64, Check); 8] = [
     ("primitives", 1, primitives::check),
     ("policy", 1, policy::check),
     ("credentials", 1, credentials::check),
+    ("authorities", 1, authorities::check),
+    ("clients", 1, clients::check),
     ("flights", 1, flights::check),
 ];
 

@@ -7,28 +7,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::client::PartitionSettings;
-use rivven_cluster::driver::Clock;
 use rivven_cluster::id::{NodeId, PeerName, Term};
 use rivven_cluster::node::{Caller, Config, Partitioning};
 use rivven_cluster::partition::log::Room;
 use rivven_cluster::partition::metadata::{Command, Election, FEATURE_LEVEL, Metadata, TopicSpec};
 use rivven_cluster::primitives::lock;
-use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
-use rivven_cluster::rng::Seed;
+use rivven_cluster::quic::{Environment, NodeBuilder, Parts, RaftNode};
 use rivven_cluster::sorted_map::SortedMap;
-use rivven_cluster::time::{self, WallSeconds};
 use rivven_cluster::{Client, ClientConfig, KeyValue, PartitionManager};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::disk::Medium;
-use super::wire::Wire;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::identities::{credentials, node_id};
-use crate::kit::quic::clock::{SimWall, WALL};
-use crate::kit::quic::entropy::provider;
+use crate::components::wire::Wire;
 
-pub(super) const TOPIC: &str = "records";
+pub(in crate::components) const TOPIC: &str = "records";
 pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
 /// The node on the far side of the link.
 pub(super) const FAR_NODE: u8 = 3;
@@ -38,44 +33,14 @@ const PORT: u16 = 9093;
 /// Interval at which a condition is checked.
 const TICK: Duration = Duration::from_millis(5);
 
-pub(super) struct Cluster {
+pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
     /// A node whose disk never has room for a batch.
     overloaded: Option<u8>,
-    seed: Seed,
-    clock: PausedClock,
     /// Number of sockets that were opened.
     sockets: u16,
     nodes: SortedMap<u8, RaftNode>,
     media: SortedMap<u8, Medium>,
-}
-
-/// The time of a paused runtime, since the start of the run.
-#[derive(Clone, Copy)]
-struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn now(&self) -> time::Instant {
-        time::Instant::ORIGIN + self.0.elapsed()
-    }
-
-    fn wake_at(&self, at: time::Instant) -> Instant {
-        self.0 + at.saturating_since(time::Instant::ORIGIN)
-    }
-
-    fn wall(&self) -> WallSeconds {
-        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(self.0.elapsed())
-    }
-}
-
-/// Resolves names that are addresses.
-struct Literal;
-
-impl Resolver for Literal {
-    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let address = name.to_string().parse().map_err(io::Error::other);
-        Box::pin(async { Ok(vec![address?]) })
-    }
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
@@ -97,17 +62,9 @@ fn leader_of(partition: u32) -> u8 {
 
 impl Cluster {
     /// Starts the nodes, and waits until they can host replicas.
-    pub(super) async fn start(wire: Wire, overloaded: Option<u8>, seed: Seed) -> Cluster {
-        let clock = PausedClock(Instant::now());
-        let mut cluster = Cluster {
-            wire,
-            overloaded,
-            seed,
-            clock,
-            sockets: 0,
-            nodes: SortedMap::new(),
-            media: SortedMap::new(),
-        };
+    pub(in crate::components) async fn start(wire: Wire, overloaded: Option<u8>) -> Cluster {
+        let mut cluster =
+            Cluster { wire, overloaded, sockets: 0, nodes: SortedMap::new(), media: SortedMap::new() };
         for host in 1..=FAR_NODE {
             cluster.start_node(host).await;
         }
@@ -122,14 +79,8 @@ impl Cluster {
 
     fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
         self.sockets += 1;
-        Environment {
-            socket: Arc::new(self.wire.bind(address(host, port.unwrap_or(self.sockets)))),
-            runtime: Arc::new(quinn::TokioRuntime),
-            resolver: Arc::new(Literal),
-            crypto: provider(),
-            wall: Arc::new(SimWall),
-            entropy: self.seed.child("socket", self.sockets.into()),
-        }
+        let address = address(host, port.unwrap_or(self.sockets));
+        self.wire.environment(address, address)
     }
 
     pub(super) async fn start_node(&mut self, host: u8) {
@@ -143,7 +94,7 @@ impl Cluster {
         let (storage, mut durable) = self.media.entry(host).or_default().open();
         let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
-        let parts = Parts { seams, gossip: None, storage, durable, clock: self.clock };
+        let parts = Parts { seams, gossip: None, storage, durable, clock: self.wire.clone() };
         let builder = NodeBuilder::new(
             config,
             address(host, PORT),
@@ -168,6 +119,11 @@ impl Cluster {
 
     pub(super) async fn stop(&mut self, host: u8) {
         self.nodes.remove(&host).expect("it runs").shutdown().await.expect("a node stops");
+    }
+
+    /// Ends a node without a graceful shutdown.
+    pub(super) fn kill(&mut self, host: u8) {
+        self.nodes.remove(&host);
     }
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
@@ -210,11 +166,11 @@ impl Cluster {
         self.nodes[&1].client().clone()
     }
 
-    pub(super) fn far_client(&mut self) -> Client {
+    pub(in crate::components) fn far_client(&mut self) -> Client {
         self.open_client(FAR_CLIENT, Caller::Client)
     }
 
-    fn open_client(&mut self, host: u8, caller: Caller) -> Client {
+    pub(in crate::components) fn open_client(&mut self, host: u8, caller: Caller) -> Client {
         let config = ClientConfig { addresses: vec![name(1), name(2)], timeout: Duration::from_secs(10) };
         Client::open(&self.environment(host, None), &credentials(caller, 0), config).expect("it is valid")
     }
@@ -224,9 +180,14 @@ impl Cluster {
         Some(self.nodes[&1].status().await?.raft?.term)
     }
 
+    /// Returns the number of records on the disk of a node.
+    pub(super) fn records(&self, host: u8) -> u64 {
+        self.media[&host].records()
+    }
+
     /// Waits until the disk of a node has this many records.
     pub(super) async fn has_records(&self, host: u8, count: u64) {
-        while self.media[&host].records() < count {
+        while self.records(host) < count {
             sleep(TICK).await;
         }
     }
@@ -238,11 +199,11 @@ impl Cluster {
         while !(0..partitions).map(leader_of).all(has_heard) {
             sleep(TICK).await;
         }
-        self.media[&host].records()
+        self.records(host)
     }
 }
 
-pub(super) async fn manager(client: Client) -> Arc<PartitionManager> {
+pub(in crate::components) async fn manager(client: Client) -> Arc<PartitionManager> {
     Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
 }
 

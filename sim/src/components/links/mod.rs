@@ -18,6 +18,7 @@
 //! | After another restart, it returns to the ISR while records are written and deleted. | three times the next limit |
 //! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
+//! | A partial batch reaches its leader while the full one before it cannot commit. | within a third of its timeout |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
 //! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms, 3 round trips, and the time of these bytes: twice its own and 768 KiB, plus 10%, and those of the other connection |
@@ -25,15 +26,13 @@
 //! | The records that a stalled member of a group receives. | less than the manager's budget |
 
 mod case;
-mod cluster;
+pub(super) mod cluster;
 mod disk;
 mod neighbors;
 mod quiet;
 mod rejoin;
-mod wire;
 
 use core::fmt;
-use core::pin::Pin;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -43,16 +42,14 @@ use rivven_cluster::partition::records::Record;
 use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
-use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::case::{CORNERS, Case};
 use self::case::{Neighbor, Transfer};
-use self::cluster::{Cluster, FAR_NODE, TOPIC, manager, pass_on_panics};
-use self::wire::Wire;
+use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, TOPIC, manager, pass_on_panics};
 use super::Outcome;
-use crate::kit::quic::entropy;
+use super::wire::{Wire, run_paused};
 use crate::kit::runtime::panics::caught;
 
 /// Bytes of the records that a producer has in flight.
@@ -84,14 +81,8 @@ impl fmt::Display for Measured {
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let (case, seed) = (Case::of(seed), Seed::new(seed));
-    let measured = caught(|| {
-        entropy::begin(seed);
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-        let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
-        let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
-        runtime.block_on(async { timeout(limit, transfer).await })
-    });
+    let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
+    let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
     let (holds, result) = match measured {
         Ok(Ok(measured)) => (measured.used >= case.used_min() && measured.sent <= 120, measured.to_string()),
         Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
@@ -106,7 +97,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 async fn run(case: Case, seed: Seed) -> Measured {
     let overloaded = (case.neighbor == Some(Neighbor::Overloaded)).then_some(2);
     let mut cluster =
-        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue), overloaded, seed).await;
+        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue, seed), overloaded).await;
     cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
     if case.has_diverged {
         diverge(&mut cluster).await;
@@ -155,6 +146,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
+        stall_commits(&mut cluster).await;
     }
     let used = saturating_u64(case.time_of(missing).as_micros() * 100 / took.as_micros());
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
@@ -174,6 +166,24 @@ async fn diverge(cluster: &mut Cluster) {
     cluster.stop(FAR_NODE).await;
     cluster.start_node(1).await;
     cluster.elect_uncleanly(1).await;
+}
+
+/// Kills the follower, and checks that a partial batch follows a full one that cannot commit.
+async fn stall_commits(cluster: &mut Cluster) {
+    let settings =
+        ProducerSettings { timeout: Duration::from_secs(4), batch_bytes: 100, ..ProducerSettings::default() };
+    let producer = Producer::new(manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
+    producer.send(Record::default()).await.expect("a record is written");
+    let before = cluster.records(1);
+    cluster.kill(FAR_NODE);
+    let second = async {
+        sleep(Duration::from_millis(100)).await;
+        producer.send(Record::default()).await
+    };
+    let full = Record { key: None, value: vec![7; settings.batch_bytes].into() };
+    let both = async { tokio::join!(producer.send(full), second) };
+    timeout(settings.timeout / 3, both).await.expect_err("nothing commits without the follower");
+    assert_eq!(cluster.records(1) - before, 2, "a partial batch waits for the commit of the one before it");
 }
 
 async fn keep_writing(client: &Client, slowest: &mut Duration) {

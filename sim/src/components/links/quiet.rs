@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
 use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, manager};
-use super::wire::Wire;
+use crate::components::wire::Wire;
 
 /// Starts the producers and consumers of the topic.
 pub(super) async fn start(cluster: &Cluster, far: Arc<PartitionManager>, case: Case) -> JoinSet<()> {

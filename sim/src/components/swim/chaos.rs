@@ -13,7 +13,7 @@
 //! dead. The halves must then merge again, and the merge must not get any member declared dead.
 //!
 //! Five seeds in sixteen also play one of the situations in [`fleet`]. Four others also run one member with drawn
-//! settings among peers that send invalid messages and floods.
+//! settings among peers that send invalid messages and floods, and one runs members over QUIC.
 
 use core::time::Duration;
 
@@ -23,7 +23,7 @@ use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
 use super::theory::is_whole;
 use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
-use super::{fleet, solo};
+use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
@@ -49,6 +49,10 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut second = 0;
     let violation = violation.or_else(|| {
         contain(|| match seed % 16 {
+            0 => {
+                second = over_quic::play(seed);
+                None
+            }
             1 | 9 => fleet::start_apart(seed, &mut second),
             2 => fleet::vanish(seed, &mut second),
             3 => fleet::cut_off(seed, &mut second),

@@ -3,7 +3,7 @@
 //! [`world`] runs the production state machines on a queue of events. [`theory`] measures what the literature
 //! promises, and reports where it is not met. [`chaos`] searches for an order of events that breaks a small cluster.
 //! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
-//! `solo` gives one member drawn settings, invalid messages and floods.
+//! `solo` gives one member drawn settings, invalid messages and floods. `over_quic` adds the driver and the transport.
 //!
 //! `rivven-sim component swim` has two modes:
 //!
@@ -18,6 +18,7 @@
 
 pub mod chaos;
 pub mod fleet;
+mod over_quic;
 pub mod small;
 mod solo;
 pub mod theory;

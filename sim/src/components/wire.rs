@@ -9,12 +9,22 @@ use std::sync::{Arc, Mutex};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rivven_cluster::driver::Clock;
+use rivven_cluster::id::PeerName;
 use rivven_cluster::primitives::{lock, to_u64};
+use rivven_cluster::quic::{BoxFuture, Environment, Resolver};
+use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::time::{self, WallSeconds};
+use tokio::runtime::Builder;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::kit::quic::clock::{SimWall, WALL};
+use crate::kit::quic::entropy;
 use crate::kit::quic::socket::AlwaysWritable;
 
+/// The name that resolves to the addresses of all sockets so far. Any other name must be an address.
+pub(super) const EVERY_SOCKET: &str = "service:7000";
 /// Bytes of the IP and UDP headers of a datagram.
 const HEADER_BYTES: u64 = 28;
 /// Size of the largest packet that the link carries, in bytes.
@@ -22,12 +32,24 @@ const MTU: u64 = 1500;
 /// Bytes that the link's queue holds beyond those of its time.
 const QUEUE_BYTES: u64 = 32 * 1024;
 
-/// The network of a run.
+/// Runs a world on a runtime whose clock is paused.
+pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
+    entropy::begin(seed);
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime
+        .expect("a runtime without threads and I/O needs nothing from the system")
+        .block_on(Box::pin(world))
+}
+
+/// The network of a run, with its DNS and its clock.
 #[derive(Clone, Debug)]
 pub(super) struct Wire(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
+    seed: Seed,
+    began: Instant,
+    sockets: u64,
     mbits: u64,
     delay: Duration,
     /// Longest time for which a packet waits.
@@ -48,9 +70,10 @@ struct Mailbox {
 }
 
 #[derive(Debug)]
-pub(super) struct Socket {
+struct Socket {
     wire: Wire,
     address: SocketAddr,
+    bound: SocketAddr,
     alarm: Mutex<Pin<Box<Sleep>>>,
 }
 
@@ -60,9 +83,12 @@ fn is_far(address: SocketAddr) -> bool {
 }
 
 impl Wire {
-    pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration) -> Wire {
+    pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration, seed: Seed) -> Wire {
         let (delay, busy_until) = (round_trip / 2, [Instant::now(); 2]);
         Wire(Arc::new(Mutex::new(State {
+            seed,
+            began: Instant::now(),
+            sockets: 0,
             mbits,
             delay,
             queue,
@@ -73,9 +99,24 @@ impl Wire {
         })))
     }
 
-    pub(super) fn bind(&self, address: SocketAddr) -> Socket {
-        lock(&self.0).mailboxes.insert(address, Mailbox::default());
-        Socket { wire: self.clone(), address, alarm: Mutex::new(Box::pin(sleep_until(Instant::now()))) }
+    /// Opens a socket that receives at `address`. It is bound to that, or to a wildcard.
+    pub(super) fn environment(&self, address: SocketAddr, bound: SocketAddr) -> Environment {
+        let mut state = lock(&self.0);
+        state.sockets += 1;
+        state.mailboxes.insert(address, Mailbox::default());
+        let alarm = Mutex::new(Box::pin(sleep_until(Instant::now())));
+        Environment {
+            socket: Arc::new(Socket { wire: self.clone(), address, bound, alarm }),
+            runtime: Arc::new(quinn::TokioRuntime),
+            resolver: Arc::new(self.clone()),
+            crypto: entropy::provider(),
+            wall: Arc::new(SimWall),
+            entropy: state.seed.child("socket", state.sockets),
+        }
+    }
+
+    pub(super) fn datagrams(&self) -> u64 {
+        lock(&self.0).datagrams
     }
 
     /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
@@ -91,6 +132,30 @@ impl Wire {
     /// Returns the part of those bytes that belongs to one near host.
     pub(super) fn sent_of(&self, to_far: bool, near: IpAddr) -> u64 {
         lock(&self.0).sent.get(&(to_far, near)).copied().unwrap_or_default()
+    }
+}
+
+impl Clock for Wire {
+    fn now(&self) -> time::Instant {
+        time::Instant::ORIGIN + lock(&self.0).began.elapsed()
+    }
+
+    fn wake_at(&self, at: time::Instant) -> Instant {
+        lock(&self.0).began + at.saturating_since(time::Instant::ORIGIN)
+    }
+
+    fn wall(&self) -> WallSeconds {
+        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(lock(&self.0).began.elapsed())
+    }
+}
+
+impl Resolver for Wire {
+    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+        let addresses = match name.as_str() {
+            EVERY_SOCKET => Ok(lock(&self.0).mailboxes.keys().copied().collect()),
+            literal => literal.parse().map(|address| vec![address]).map_err(io::Error::other),
+        };
+        Box::pin(async { addresses })
     }
 }
 
@@ -156,7 +221,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.address)
+        Ok(self.bound)
     }
 
     fn may_fragment(&self) -> bool {

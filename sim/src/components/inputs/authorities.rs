@@ -1,0 +1,78 @@
+//! The certificates of a company's own PKI, with a root and an intermediate CA.
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rivven_cluster::access::CertificateId;
+use rivven_cluster::quic::{Authority, Credentials};
+use rivven_cluster::rng::{Seed, Stream};
+
+use super::credentials::save;
+use super::marks::Mark;
+use crate::components::Counts;
+use crate::kit::quic::tls::key_pair;
+use crate::kit::runtime::choice::pick;
+
+type Certificate = CertifiedIssuer<'static, KeyPair>;
+
+/// The DNS names of a certificate, and whether they identify its holder.
+const NAMES: [(&[&str], bool); 5] = [
+    (&["client.demo.rivven"], true),
+    (&["CLIENT.DEMO.RIVVEN", "example.com"], true),
+    (&["client.demo.rivven", "a.client.other.rivven"], true),
+    (&["example.com"], false),
+    (&[], false),
+];
+
+pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name);
+    let root = issue(draws, "root", None, None);
+    // An earlier root has the same name, but another key.
+    let earlier = issue(draws, "root", None, None);
+    let intermediate = issue(draws, "intermediate", None, Some(&root));
+    let (names, has_holder) = *pick(draws, &NAMES);
+    let leaf = issue(draws, "leaf", Some(names), Some(&intermediate));
+
+    let (signer, is_authority) =
+        *pick(draws, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
+    let has_root = draws.chance(1, 2);
+    let bundled_key = draws.chance(1, 2).then(|| signer.key().serialize_pem());
+    let trusted = [signer, &earlier].into_iter().chain(has_root.then_some(&root));
+    save(draws, &path("ca.pem"), trusted.map(Certificate::pem).chain(bundled_key).collect());
+    assert!(!Authority::exists(directory.path()), "a CA needs its key");
+    save(draws, &path("ca.key"), vec![signer.key().serialize_pem()]);
+    let found = Authority::read(directory.path()).map(|authority| authority.has_root());
+    assert_eq!(found.ok(), is_authority.then_some(has_root), "wrong verdict on the chain of a CA");
+
+    save(draws, &path("ca.pem"), vec![root.pem()]);
+    let chain = [&leaf, &intermediate, &earlier].into_iter().chain(has_root.then_some(&root));
+    save(draws, &path("own.pem"), chain.map(Certificate::pem).collect());
+    save(draws, &path("own.key"), vec![leaf.key().serialize_pem()]);
+    let read = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
+        .map_err(|error| error.to_string());
+    assert_eq!(CertificateId::read(&path("own.pem")).is_ok(), has_holder, "the ID of the holder of a chain");
+    let cluster = read.as_ref().map(|read| read.identity().cluster.as_str());
+    assert_eq!(cluster.ok(), has_holder.then_some("demo"), "wrong verdict on the names {names:?}: {read:?}");
+    marks.add(Mark::CredentialsRefused, read.is_err().into());
+}
+
+/// Creates a certificate with these DNS names, or else that of a CA.
+fn issue(
+    draws: &mut Stream,
+    subject: &str,
+    names: Option<&[&str]>,
+    issuer: Option<&Certificate>,
+) -> Certificate {
+    let (key, _) = key_pair(Seed::new(draws.draw())).expect("a valid key");
+    let dns_names: Vec<String> = names.unwrap_or_default().iter().map(ToString::to_string).collect();
+    let mut params = CertificateParams::new(dns_names).expect("valid names");
+    params.distinguished_name.push(DnType::CommonName, subject);
+    params.use_authority_key_identifier_extension = true;
+    if names.is_none() {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    }
+    let signed = match issuer {
+        Some(issuer) => Certificate::signed_by(params, key, issuer),
+        None => Certificate::self_signed(params, key),
+    };
+    signed.expect("a valid certificate")
+}

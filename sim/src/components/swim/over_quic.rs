@@ -1,0 +1,186 @@
+//! Runs a few [`SwimNode`]s with their driver, quinn and TLS, on one host or on several, over IPv4 or IPv6.
+//!
+//! After each start, crash, departure or change of metadata, the members must agree on who is alive, and on the metadata.
+//! A misconfigured member either does not start, or stays alone and reports the reason. A clone is reported, too.
+
+use core::time::Duration;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{Identity, SwimNodeError};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::swim::{DialFailure, Event, METADATA_MAX, State};
+use rivven_cluster::{SwimConfig, SwimNode};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::world::identities::{authority, credentials, node_id};
+use crate::components::wire::{EVERY_SOCKET, Wire, run_paused};
+use crate::kit::runtime::choice::pick;
+
+/// Time in which the members must agree: the longest suspicion, and some periods.
+const AGREE_WITHIN: Duration = Duration::from_secs(60);
+/// The number of the misconfigured member. The others are below it.
+const STRANGER: u8 = 6;
+
+struct World {
+    wire: Wire,
+    draws: Stream,
+    is_ipv6: bool,
+    is_one_host: bool,
+    /// The running members, each with its metadata.
+    members: SortedMap<u8, (SwimNode, Vec<u8>)>,
+}
+
+/// Runs one seed, and returns the number of its datagrams.
+pub(super) fn play(seed: u64) -> u64 {
+    let seed = Seed::new(seed);
+    run_paused(seed, async {
+        let mut draws = seed.stream("members", 0);
+        let mut world = World {
+            wire: Wire::new(100, Duration::ZERO, Duration::ZERO, seed),
+            is_ipv6: draws.chance(1, 2),
+            is_one_host: draws.chance(1, 2),
+            draws,
+            members: SortedMap::new(),
+        };
+        for number in [1, 2, 3] {
+            world.change(number).await;
+        }
+        for _ in 0..5 {
+            let number = *pick(&mut world.draws, &[2, 3, 4, 5]);
+            world.change(number).await;
+        }
+        world.misconfigure().await;
+        assert!(world.agree().await, "a misconfigured member has changed the view of the others");
+        world.clone_member().await;
+        world.wire.datagrams()
+    })
+}
+
+impl World {
+    fn config(&mut self, number: u8, is_ipv6: bool) -> SwimConfig {
+        let ip: IpAddr = match (self.is_one_host, is_ipv6) {
+            (true, false) => Ipv4Addr::LOCALHOST.into(),
+            (true, true) => Ipv6Addr::LOCALHOST.into(),
+            (false, false) => Ipv4Addr::new(192, 0, 2, number).into(),
+            (false, true) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, number.into()).into(),
+        };
+        let address = SocketAddr::new(ip, 7000 + u16::from(number));
+        // A member with a wildcard asks the operating system about each address that is not a loopback one.
+        let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.draws.chance(1, 2);
+        // A member with a wildcard also finds itself at this address.
+        let alias = (has_wildcard && !is_ipv6).then(|| format!("127.0.0.2:{}", address.port()));
+        let seeds = [EVERY_SOCKET].into_iter().chain(alias.as_deref());
+        SwimConfig {
+            bind_addr: if has_wildcard { wildcard(address) } else { address },
+            advertise_addr: Some(address),
+            known_peers: seeds.map(|name| name.parse().expect("a valid name")).collect(),
+            cluster: "simulated".to_owned(),
+            credentials: Some(credentials(Caller::Node(node_id(number.into())), 0)),
+            ..SwimConfig::default()
+        }
+    }
+
+    fn start(&self, config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
+        let address = config.advertise_addr.expect("each member has one");
+        let environment = self.wire.environment(address, config.bind_addr);
+        SwimNode::start_on(&config, environment, Box::new(self.wire.clone()))
+    }
+
+    /// Starts a member or does something to it, and waits until all know that.
+    async fn change(&mut self, number: u8) {
+        match (self.members.remove(&number), self.draws.below(4)) {
+            (None, _) => {
+                let config = self.config(number, self.is_ipv6);
+                self.members.insert(number, (self.start(config).expect("a member starts"), Vec::new()));
+            }
+            (Some(crashed), 0) => drop(crashed),
+            (Some((member, _)), 1) => member.leave().await.expect("a member leaves"),
+            (Some((member, old)), _) => {
+                let new = vec![number; *pick(&mut self.draws, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
+                let is_accepted = member.set_metadata(new.clone()).await.is_ok();
+                assert_eq!(is_accepted, new.len() <= METADATA_MAX, "metadata of {} bytes", new.len());
+                self.members.insert(number, (member, if is_accepted { new } else { old }));
+            }
+        }
+        let agreement = async {
+            while !self.agree().await {
+                sleep(Duration::from_millis(500)).await;
+            }
+        };
+        assert!(timeout(AGREE_WITHIN, agreement).await.is_ok(), "the members disagree about member {number}");
+    }
+
+    async fn agree(&self) -> bool {
+        let mut agree = true;
+        for (observer, _) in self.members.values() {
+            let mut known = observer.members().await.expect("a member runs");
+            known.retain(|member| !matches!(member.state, State::Dead | State::Left));
+            agree &= known.len() == self.members.len();
+            for (member, metadata) in self.members.values() {
+                agree &= known.iter().any(|it| it.record.id == member.id() && it.state == State::Alive);
+                agree &= observer.metadata(member.id()).await.is_ok_and(|found| found == *metadata);
+            }
+        }
+        agree
+    }
+
+    async fn clone_member(&mut self) {
+        let credentials = self.config(1, self.is_ipv6).credentials;
+        let config = SwimConfig { credentials, ..self.config(STRANGER + 1, self.is_ipv6) };
+        let clone = self.start(config).expect("a clone starts");
+        let (first, second) = tokio::join!(events(&clone), events(&self.members[&1].0));
+        let is_reported = [first, second].concat().contains(&Event::IdConflict(clone.id()));
+        // Only a third member can tell the two of each other.
+        assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
+    }
+
+    async fn misconfigure(&mut self) {
+        let mut config = self.config(STRANGER, self.is_ipv6);
+        let other_family = self.config(STRANGER, !self.is_ipv6);
+        let caller = Caller::Node(node_id(STRANGER.into()));
+        let mut expected = None;
+        match self.draws.below(7) {
+            0 => config.node_id = 1,
+            1 => config.cluster = "other".to_owned(),
+            2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
+            3 => config.bind_addr = other_family.bind_addr,
+            4 => {
+                config.credentials = Some(credentials(caller, 1));
+                expected = Some(DialFailure::OtherAuthority);
+            }
+            5 => {
+                config.cluster = "other".to_owned();
+                let cluster = config.cluster.parse().expect("a valid name");
+                config.credentials = authority(0).issue(Identity { caller, cluster }).ok();
+                expected = Some(DialFailure::OtherCluster);
+            }
+            _ => {
+                let seed = self.members[&1].0.address().to_string().parse().expect("an address is a name");
+                config = SwimConfig { known_peers: vec![seed], ..other_family };
+                expected = Some(DialFailure::AddressFamily);
+            }
+        }
+        let started = self.start(config);
+        assert_eq!(started.is_ok(), expected.is_some(), "a misconfigured member has the result {started:?}");
+        let Ok(stranger) = started else { return };
+        let is_expected = |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected);
+        assert!(
+            events(&stranger).await.into_iter().any(is_expected),
+            "a misconfigured member does not report {expected:?}"
+        );
+    }
+}
+
+/// Collects the events of a member for a while.
+async fn events(member: &SwimNode) -> Vec<Event> {
+    let mut events = member.events();
+    sleep(AGREE_WITHIN).await;
+    core::iter::from_fn(|| events.try_recv().ok()).collect()
+}
+
+fn wildcard(address: SocketAddr) -> SocketAddr {
+    let any = if address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    SocketAddr::new(any, address.port())
+}
