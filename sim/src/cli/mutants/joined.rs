@@ -21,7 +21,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use super::list::Mutant;
 
-/// Variable that selects mutants by their IDs, with commas between them. Without it, the program has no mutant.
+/// Variable that selects a mutant by its ID. Without it, the program has no mutant.
 pub const VARIABLE: &str = "RIVVEN_MUTANT";
 
 /// Returns the text of a file with these mutants in it.
@@ -44,7 +44,7 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
         joined += &text[copied..body.start];
         joined += "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
         joined += &format!(
-            "let ids = std::env::var({VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| ids.split(',').any(|id| id == *it)) }});\n"
+            "let id = std::env::var({VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
         );
         joined += "match *MUTANT {\n";
         for (number, mutant) in mutants.iter().enumerate() {
