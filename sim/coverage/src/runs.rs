@@ -35,7 +35,8 @@ pub fn components(tree: &Path) -> Result<Vec<String>> {
     Ok(text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(|line| format!("component {line}"))
+        // Threads would contend for the counters.
+        .map(|line| format!("component {}", line.replace("--seeds", "--jobs 1 --seeds")))
         .collect())
 }
 
