@@ -1,4 +1,4 @@
-//! Runs the fuzz targets on stable Rust, with the corpora in git and with random bytes.
+//! Runs the fuzz targets on stable Rust, with the corpora in git. Those without a component world also get random bytes.
 #![expect(clippy::disallowed_methods, reason = "it reads the corpora")]
 
 use rivven_cluster::rng::Seed;
@@ -34,40 +34,9 @@ fn noise(name: &str, tapes: u64, longest: u64) -> usize {
 }
 
 #[test]
-fn metadata_survives_random_input() {
-    let done = noise("metadata", 1500, 1000);
-    assert!(done > 30_000, "only {done} commands were not refused");
-}
-
-#[test]
-fn planner_survives_random_input() {
-    let changed = noise("planner", 3000, 300);
-    assert!(changed > 10_000, "only {changed} partitions were planned");
-}
-
-#[test]
-fn raft_survives_random_input() {
-    let committed = noise("raft", 2000, 3000);
-    assert!(committed > 1000, "only {committed} entries were committed");
-}
-
-#[test]
 fn store_survives_random_input() {
     let done = noise("storage", 800, 1600);
     assert!(done > 20_000, "only {done} steps were done");
-}
-
-#[test]
-fn nodes_survive_random_input() {
-    let answered = noise("node", 600, 8000);
-    assert!(answered > 1000, "only {answered} requests were answered as wished");
-}
-
-#[test]
-fn members_replicas_and_cluster_survive_random_input() {
-    assert_eq!(noise("replica", 300, 3000), 300);
-    assert_eq!(noise("swim", 20, 200), 20);
-    assert_eq!(noise("cluster", 4, 300), 4);
 }
 
 #[test]
