@@ -30,7 +30,8 @@ pub fn directory(tree: &Path) -> PathBuf {
 }
 
 pub fn simulator(tree: &Path) -> Result<PathBuf> {
-    let arguments = "build --workspace --bin rivven-sim --profile full";
+    // The whole workspace would enable `config`, which no world runs.
+    let arguments = "build -p rivven-sim --bin rivven-sim --profile full";
     Ok(cargo(tree, arguments)?.pop().context("cargo has built no simulator")?.executable)
 }
 
