@@ -45,6 +45,8 @@ struct Audit {
     is_running: bool,
     ours: Option<u64>,
     theirs: Option<Claim>,
+    /// Whether a snapshot has since replaced the state, which may have repaired it.
+    is_outdated: bool,
 }
 
 /// The audits of this node, and the size of its state.
@@ -111,7 +113,8 @@ impl Audits {
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
-        self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
+        self.last =
+            Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None, is_outdated: false });
         let (version, level) = (cx.cluster_state.version(), cx.metadata().feature_level());
         let hash = move |rows: RowDigest| {
             let (frozen, verifier) = copy?;
@@ -155,9 +158,9 @@ impl Audits {
         }
     }
 
-    /// Returns the last audit with the hash of this node, if the log has no hash of a leader for it.
+    /// Returns the last audit with the hash of this node, unless it has applied the hash of a leader for it.
     pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
-        let audit = self.last.filter(|audit| audit.theirs.is_none())?;
+        let audit = self.last.filter(|audit| audit.theirs.is_none() && !audit.is_outdated)?;
         Some((audit.at, audit.ours?))
     }
 
@@ -193,6 +196,12 @@ impl Part for Audits {
             cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
         }
     }
+
+    fn handle_restored(&mut self, _: &mut Context) {
+        if let Some(audit) = &mut self.last {
+            audit.is_outdated = true;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -202,6 +211,16 @@ mod tests {
     use super::*;
     use crate::node::tests::{formed, start};
     use crate::raft::{BIRTH, Entry, Position};
+
+    #[test]
+    fn hash_of_a_state_that_a_snapshot_has_replaced_is_not_published() {
+        let audit =
+            Audit { at: BIRTH.index, is_running: false, ours: Some(7), theirs: None, is_outdated: false };
+        let mut audits = Audits { last: Some(audit), ..Audits::default() };
+        assert_eq!(audits.unpublished(), Some((BIRTH.index, 7)));
+        audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
+        assert_eq!(audits.unpublished(), None);
+    }
 
     #[test]
     fn node_that_is_far_behind_skips_an_audit() {

@@ -189,6 +189,11 @@ fn a_large_state_is_compared_without_being_encoded_on_the_task_of_its_node() {
 
 #[test]
 fn new_leader_completes_the_audit_of_its_predecessor() {
+    assert!(interrupted_audit_finds_a_difference("differ"));
+    assert!(!interrupted_audit_finds_a_difference("agree"));
+}
+
+fn interrupted_audit_finds_a_difference(command: &'static str) -> bool {
     let mut cluster = padded();
     cluster.execute("1000000");
     cluster.pass(Duration::from_secs(60));
@@ -199,11 +204,11 @@ fn new_leader_completes_the_audit_of_its_predecessor() {
         matches!(message, Message::Raft(raft::Message { body: raft::Body::Append { entries, .. }, .. })
             if entries.iter().any(|entry| entry.at.index.value() > before + 4))
     });
-    cluster.execute("differ");
+    cluster.execute(command);
     cluster.pass(Duration::from_secs(1));
     assert!(cluster.nodes.values().all(|node| node.machine_status().difference.is_none()));
     cluster.stop(leader);
     cluster.loses = Box::new(|_, _| false);
     cluster.pass(Duration::from_secs(10));
-    assert!(cluster.nodes.values().any(|node| node.machine_status().difference.is_some()));
+    cluster.nodes.values().any(|node| node.machine_status().difference.is_some())
 }
