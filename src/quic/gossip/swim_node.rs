@@ -233,7 +233,7 @@ impl SwimNode {
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
     }
 
-    /// Starts a member on this socket and this clock, which the simulator supplies.
+    /// Starts a member on this socket and this clock, which the simulator supplies. It needs a tokio runtime.
     #[doc(hidden)]
     pub fn start_on(
         config: &SwimConfig,

@@ -108,6 +108,13 @@ mod tests {
     }
 
     #[test]
+    fn floor_does_not_double_for_the_gain_of_its_own_margin() {
+        let mut floor = Floor::new(Instant::now());
+        assert_eq!(after(&mut floor, 2, (80_000, false), 50), 99);
+        assert_eq!(after(&mut floor, 2, (96_000, false), 0), 118);
+    }
+
+    #[test]
     fn floor_doubles_when_a_queue_is_gone_and_pauses_after_a_loss() {
         let mut floor = Floor::new(Instant::now());
         assert_eq!(after(&mut floor, 2, (80_000, false), 50), 99);
