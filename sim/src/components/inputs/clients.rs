@@ -4,7 +4,9 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use rivven_cluster::access::{Access, Grant, PolicyError, Resource, Revocation};
-use rivven_cluster::client::{GroupSettings, NewTopic, ProducerSettings, RecordPosition, StartAt};
+use rivven_cluster::client::{
+    ClientError, GroupSettings, NewTopic, ProducerSettings, RecordPosition, StartAt,
+};
 use rivven_cluster::id::{LogIndex, Offset};
 use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Range, Test, Transaction};
 use rivven_cluster::node::Caller;
@@ -42,15 +44,18 @@ pub(super) fn check(draws: &mut Stream, _: &mut Counts) {
         }
         let mut member = consume_in_group(draws, &partitions).await;
         delete_from_position(draws, &partitions).await;
-        assert!(client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.is_err(), "a future watch");
-        assert!(client.typed::<Ledger<2>>().query(&Query::Deposited(0)).await.is_err(), "a foreign query");
+        let future = client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.err();
+        assert!(matches!(future, Some(ClientError::Refused(_))), "a watch beyond the log: {future:?}");
+        let foreign = client.typed::<Ledger<2>>().query(&Query::Deposited(0)).await;
+        assert!(matches!(foreign, Err(ClientError::Answer(_))), "a query of another machine: {foreign:?}");
         client.shutdown().await;
         assert!(member.next().await.is_err(), "a member outlives its client");
         member.close().await.expect("a member has committed all records");
         change_access(draws, &cluster.open_client(1, Caller::Operator), &cluster.far_client()).await;
         let stranger = cluster.far_client();
         stranger.expect_lineage("1.1.1".parse().expect("a lineage"));
-        assert!(stranger.get("a").await.is_err(), "a client has used a cluster of another lineage");
+        let refusal = stranger.get("a").await.expect_err("the cluster has another lineage").to_string();
+        assert!(refusal.contains("lineage"), "{refusal}");
     });
 }
 

@@ -141,7 +141,8 @@ impl World {
         let other_family = self.config(STRANGER, !self.is_ipv6);
         let caller = Caller::Node(node_id(STRANGER.into()));
         let mut expected = None;
-        match self.draws.below(7) {
+        let mistake = self.draws.below(7);
+        match mistake {
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
             2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
@@ -162,9 +163,13 @@ impl World {
                 expected = Some(DialFailure::AddressFamily);
             }
         }
-        let started = self.start(config);
-        assert_eq!(started.is_ok(), expected.is_some(), "a misconfigured member has the result {started:?}");
-        let Ok(stranger) = started else { return };
+        let stranger = match (mistake, self.start(config)) {
+            (0 | 1, Err(SwimNodeError::NotOurs(_)))
+            | (2, Err(SwimNodeError::Wildcard(_)))
+            | (3, Err(SwimNodeError::Family { .. })) => return,
+            (4.., Ok(stranger)) => stranger,
+            (_, started) => panic!("a member with mistake {mistake} has the result {started:?}"),
+        };
         let is_expected = |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected);
         assert!(
             events(&stranger).await.into_iter().any(is_expected),
