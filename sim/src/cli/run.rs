@@ -105,7 +105,7 @@ fn print(scenario: &Scenario, report: &Report, replay: &str) {
         let seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
         let effect = if report.effects.had(window.id) { ' ' } else { '-' };
         println!(
-            " {effect}{:>3} {} to {}  {}",
+            " {effect}{:>5} {} to {}  {}",
             window.id,
             seconds(window.begins),
             seconds(window.ends),

@@ -80,9 +80,9 @@ impl fmt::Display for Fault {
                     "the state machine of node {node} takes {command} ms for a command, up to {query} ms for a query"
                 )
             }
-            Fault::Strike { transition, step, victim } => {
-                f.write_str(&format!("step {step} of a {transition:?} costs its {victim:?}").to_lowercase())
-            }
+            Fault::Strike { transition, step, victim } => f.write_str(
+                &format!("step {step} of the next {transition:?} costs its {victim:?}").to_lowercase(),
+            ),
             Fault::Poison => f.write_str("a command makes the state machine fail"),
             Fault::WrongDatabase { node, by } => {
                 write!(f, "node {node} restarts with a database that is {}", format!("{by:?}").to_lowercase())
