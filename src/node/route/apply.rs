@@ -242,7 +242,7 @@ impl Core<'_> {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 state.verdict.note_hashes(cx, cx.config.id, at, hashes);
-                publish(cx, &state.binary_versions, at, hashes);
+                self.publish_audit();
                 self.report_audit();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
@@ -250,15 +250,13 @@ impl Core<'_> {
         }
     }
 
-    /// Audits -> raft: completes the audit of a former leader. The next one may be far off, and an idle cluster has none.
-    pub(super) fn take_over_audit(&mut self) {
+    /// Audits -> raft: a leader puts its hash into the log.
+    ///
+    /// A new leader thus completes the audit of its predecessor. The next one may be far off, and an idle cluster has none.
+    pub(super) fn publish_audit(&mut self) {
         if let Some((at, hash)) = self.state.audits.unpublished() {
-            publish(
-                &mut self.cx,
-                &self.state.binary_versions,
-                at,
-                Hashes { answers: None, state: Some(hash) },
-            );
+            let hashes = Hashes { answers: None, state: Some(hash) };
+            publish(&mut self.cx, &self.state.binary_versions, at, hashes);
         }
     }
 

@@ -168,7 +168,7 @@ impl Core<'_> {
             self.state.each(|part| part.handle_not_leading(&mut self.cx));
         }
         self.state.each(|part| part.handle_standing(&mut self.cx, standing));
-        self.take_over_audit();
+        self.publish_audit();
         self.cx.event(Event::Standing(standing));
     }
 
