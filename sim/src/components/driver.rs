@@ -16,12 +16,13 @@ use rivven_cluster::access::Sender;
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
-    LinkState, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Request, StoreTask,
+    Config, Limits, LinkState, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Request, StoreTask,
 };
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::{Instant, WallSeconds};
 
+use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::event_queue::Queue;
 
 /// Maximum number of inputs in one turn, as in the production driver.
@@ -218,9 +219,28 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 }
 
+impl<M: StateMachine> Processes<NodeId, M> {
+    /// Connects the new process of one of the three nodes. Its peers learn that the earlier one is gone.
+    pub(super) fn connect(&mut self, node: NodeId) {
+        for peer in peers(node) {
+            self.schedule(node, Duration::ZERO, Work::Input(link_to(peer)));
+            self.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
+        }
+    }
+}
+
 /// Returns the IDs of a cluster of three.
 pub(super) fn three_nodes() -> [NodeId; 3] {
-    [1, 2, 3].map(|number| NodeId::new(number).expect("it is not zero"))
+    [1, 2, 3].map(node_id)
+}
+
+/// Returns the configuration of one of the three nodes.
+pub(super) fn config(node: NodeId, limits: Limits) -> Config {
+    Config { limits, ..Config::new(node, address(node), peers(node).map(address).collect()) }
+}
+
+fn peers(node: NodeId) -> impl Iterator<Item = NodeId> {
+    three_nodes().into_iter().filter(move |peer| *peer != node)
 }
 
 pub(super) fn address(node: NodeId) -> PeerName {

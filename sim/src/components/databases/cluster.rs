@@ -25,7 +25,7 @@ use super::marks::Mark;
 use super::rows::command;
 use super::table::UNREADABLE;
 use crate::components::Counts;
-use crate::components::driver::{Driver, Processes, Work, link_to, recipient, three_nodes};
+use crate::components::driver::{Driver, Processes, Work, recipient, three_nodes};
 use crate::kit::runtime::choice::{below, pick};
 use crate::kit::runtime::panics::caught;
 
@@ -137,10 +137,7 @@ impl Cluster {
         };
         self.processes.start(id, NodeMachine::new(node));
         self.served.insert(id, LogIndex::default());
-        for peer in three_nodes().into_iter().filter(|peer| *peer != id) {
-            self.schedule(id, 0, Work::Input(link_to(peer)));
-            self.schedule(peer, 0, Work::Input(NodeInput::unreachable(id)));
-        }
+        self.processes.connect(id);
     }
 
     pub(super) fn crash(&mut self, id: NodeId) {

@@ -14,7 +14,7 @@ use rivven_cluster::time::Instant;
 use super::disk::Disk;
 use super::rows::{InMemory, Rows};
 use super::table::{History, Table};
-use crate::components::driver::{address, three_nodes};
+use crate::components::driver::{self, three_nodes};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const RESERVE_BYTES: usize = 16_000;
@@ -92,8 +92,7 @@ impl Host {
     }
 
     pub(super) fn config(&self) -> Config {
-        let peers = three_nodes().into_iter().filter(|peer| *peer != self.id).map(address).collect();
-        let mut config = Config { limits: self.limits, ..Config::new(self.id, address(self.id), peers) };
+        let mut config = driver::config(self.id, self.limits);
         config.timing.heartbeat_interval = Duration::from_millis(150);
         config
     }

@@ -7,8 +7,8 @@ use rivven_cluster::effort;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::node::{
-    Caller, Config, Limits, MemoryStorage, Message, NodeInput, NodeMachine, NodeOutput, Reply, Request,
-    Storage as _, StoreTask,
+    Caller, Limits, MemoryStorage, Message, NodeInput, NodeMachine, NodeOutput, Reply, Request, Storage as _,
+    StoreTask,
 };
 use rivven_cluster::primitives::saturating_u32;
 use rivven_cluster::raft::Body;
@@ -16,7 +16,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use crate::components::driver::{Driver, Processes, Work, address, link_to, recipient, three_nodes};
+use crate::components::driver::{Driver, Processes, Work, config, recipient, three_nodes};
 
 /// Time that each input takes, beside the effort that the node reports.
 const INPUT_COST: Duration = Duration::from_micros(1);
@@ -62,17 +62,11 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, id: NodeId) {
-        let peers = || three_nodes().into_iter().filter(move |peer| *peer != id);
-        let config =
-            Config { limits: self.limits, ..Config::new(id, address(id), peers().map(address).collect()) };
         let durable = self.disks.entry(id).or_default().recover().expect("memory does not fail");
         let (seed, now) = (Seed::new(self.random.draw()), self.processes.now);
-        let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), now);
+        let machine = NodeMachine::start(config(id, self.limits), seed, durable, KeyValue::default(), now);
         self.processes.start(id, machine.expect("a sound disk"));
-        for peer in peers() {
-            self.processes.schedule(id, Duration::ZERO, Work::Input(link_to(peer)));
-            self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(id)));
-        }
+        self.processes.connect(id);
     }
 
     /// Returns the leader, and then the followers.

@@ -11,7 +11,7 @@ use rivven_cluster::time::Instant;
 
 use super::application::Applied;
 use super::marks::Mark;
-use super::settings::id;
+use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::components::envelope::ExportResult;
 
@@ -115,7 +115,7 @@ impl Checker {
     pub(super) fn check_message(&mut self, node: u64, message: &Message) {
         match message {
             _ if self.lies => {}
-            Message::Forwarded { call, reply } if call.node != id(node) && **reply != Reply::Unknown => {
+            Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
                 assert!(self.decided.insert(*call), "node {node} handles {call:?} twice");
             }
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {

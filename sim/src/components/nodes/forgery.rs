@@ -8,7 +8,9 @@ use rivven_cluster::partition::replicas::io::Message as Records;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 
-use super::settings::{STRANGER, id, pick};
+use super::settings::STRANGER;
+use crate::cluster::world::identities::node_id;
+use crate::kit::runtime::choice::pick;
 
 /// Leader epoch that marks the messages of a repair.
 const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
@@ -28,10 +30,10 @@ pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> V
                 .map(|_| Message::Transfer(mutate_transfer(draws, kind, transfer.clone())))
                 .collect();
         }
-        Message::Beat(beat) if draws.chance(1, 2) => beat.registration.node = id(STRANGER),
+        Message::Beat(beat) if draws.chance(1, 2) => beat.registration.node = node_id(STRANGER),
         Message::Beat(beat) => beat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
         Message::Alterations(all) if draws.chance(1, 2) => *all = vec![all[0].clone(); 50],
-        Message::Alterations(all) => all[0].leader = id(STRANGER),
+        Message::Alterations(all) => all[0].leader = node_id(STRANGER),
         Message::Forwards { wanted, .. } if wanted[0].0.number == 0 => {
             wanted[0].1 = Proposal::Command("no sender".into())
         }
@@ -41,7 +43,7 @@ pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> V
             *proposal = Proposal::Command(Bytes::new());
         }
         Message::Forwarded { call, reply } => {
-            call.node = id(from);
+            call.node = node_id(from);
             **reply = Reply::Expired;
         }
         Message::Records(Records::Fetched(deliveries)) => {
@@ -64,7 +66,7 @@ fn mutate_transfer(draws: &mut Stream, kind: u64, mut message: SnapshotMessage) 
             0 => parcel.length = u64::MAX,
             1 => *bytes = flip_bit(draws, bytes),
             SCATTERED => *offset = draws.below(parcel.length + 1),
-            3..=40 => *offset = pick(draws, &[parcel.length, u64::MAX]),
+            3..=40 => *offset = *pick(draws, &[parcel.length, u64::MAX]),
             41 => *bytes = bytes.slice(..bytes.len() / 2),
             _ => bytes.clear(),
         },
@@ -97,7 +99,7 @@ fn flip_bit(draws: &mut Stream, bytes: &[u8]) -> Bytes {
 pub(super) fn stray_fetch(draws: &mut Stream) -> Message {
     let fetch = Fetch {
         session: NodeEpoch::default(),
-        leader_epoch: pick(draws, &[LeaderEpoch::default(), REPAIR]),
+        leader_epoch: *pick(draws, &[LeaderEpoch::default(), REPAIR]),
         at: Offset::new(draws.draw()),
         last_epoch: None,
         knows: Default::default(),
@@ -108,6 +110,6 @@ pub(super) fn stray_fetch(draws: &mut Stream) -> Message {
 /// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
 pub(super) fn flood_of_forwards(draws: &mut Stream, from: u64, term: Term) -> Message {
     let boot = BootId::new(draws.draw());
-    let calls = (1..=16_400).chain([1]).map(|number| CallId { node: id(from), boot, number });
+    let calls = (1..=16_400).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
     Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
 }

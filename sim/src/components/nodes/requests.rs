@@ -15,10 +15,12 @@ use rivven_cluster::session::{Proposal, Ticket};
 
 use super::application::{PANICKING_QUERY, VERBOSE_COMMAND};
 use super::checker::Expected;
-use super::settings::{NODES, STRANGER, id, pick};
+use super::settings::{NODES, STRANGER};
 use super::world::World;
+use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 use crate::components::envelope::{self, ExportRequest};
+use crate::kit::runtime::choice::pick;
 
 /// Maximum number of sessions that one request may end.
 const ENDED_MAX: usize = 1024;
@@ -56,7 +58,7 @@ const OF_OPERATORS: &[(Generator, u64)] = &[
 /// Sends requests of one kind to a node, without draining it.
 pub(super) fn send(world: &mut World, node: u64) {
     let needs_operator = world.draws.chance(1, 3);
-    let (generator, flood) = pick(&mut world.draws, if needs_operator { OF_OPERATORS } else { OF_CLIENTS });
+    let (generator, flood) = *pick(&mut world.draws, if needs_operator { OF_OPERATORS } else { OF_CLIENTS });
     let count = if world.draws.chance(10, 25 + flood / 2) { flood } else { 1 };
     let caller = if world.draws.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
     for _ in 0..count {
@@ -88,15 +90,13 @@ pub(super) fn populate(world: &mut World, node: u64) {
 
 /// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
 pub(super) fn impersonate_driver(world: &mut World, node: u64) {
-    let reserved = RequestId::new(pick(&mut world.draws, &[1 << 63, (3 << 62) - 2]));
-    let request = pick(
-        &mut world.draws,
-        &[envelope::request(envelope::ROOM_IS_BACK, &()), Request::HandOver { to: None }],
-    );
+    let reserved = RequestId::new(*pick(&mut world.draws, &[1 << 63, (3 << 62) - 2]));
+    let forbidden = [envelope::request(envelope::ROOM_IS_BACK, &()), Request::HandOver { to: None }];
+    let request = pick(&mut world.draws, &forbidden).clone();
     let input = if world.draws.chance(1, 2) {
         NodeInput::request(reserved, Caller::Operator, Request::Status.into())
     } else {
-        NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, id(node))
+        NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, node_id(node))
     };
     world.processes.get(node).pending.insert(reserved);
     world.checker.expect(node, reserved, Expected::Rejection);
@@ -128,7 +128,7 @@ pub(super) fn flood_with_answers(world: &mut World, node: u64) {
 
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
     let number = world.processes.last_request.value();
-    let key = Bytes::from(pick(&mut world.draws, &["a", "b", "c"]));
+    let key = Bytes::from(*pick(&mut world.draws, &["a", "b", "c"]));
     let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
@@ -158,7 +158,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     } else {
         (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
     };
-    let tag = pick(&mut world.draws, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
+    let tag = *pick(&mut world.draws, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let fits = matches!(question, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
     let questions = vec![(
         world.processes.last_request,
@@ -172,7 +172,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
-    let replicas = pick(&mut world.draws, &[2, 3]);
+    let replicas = *pick(&mut world.draws, &[2, 3]);
     let spec = TopicSpec {
         name: format!("topic-{}", world.draws.below(2)),
         replicas,
@@ -180,7 +180,7 @@ fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
         recovery: Recovery::Manual,
         retention: Retention::default(),
     };
-    let assignments = vec![(1..=u64::from(replicas)).map(id).collect()];
+    let assignments = vec![(1..=u64::from(replicas)).map(node_id).collect()];
     (
         Request::Propose(Proposal::Metadata(Box::new(Command::CreateTopic { spec, assignments }))),
         Expected::Anything,
@@ -191,11 +191,11 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
     let request = match world.draws.below(10) {
         0 => return (Request::Record, Expected::Rejection),
         1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
-        2 => Request::Explain { node: id(world.draws.between(1, STRANGER)) },
+        2 => Request::Explain { node: node_id(world.draws.between(1, STRANGER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
         5 => Request::scrub_rate(world.draws.below(2) << 28),
-        6 => envelope::request(pick(&mut world.draws, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
+        6 => envelope::request(*pick(&mut world.draws, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
         7 => envelope::request(envelope::AWAIT_APPLIED, &applied(world, node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
     };
@@ -203,10 +203,10 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 fn export(world: &mut World, _: u64) -> (Request, Expected) {
-    let key = pick(&mut world.draws, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
+    let key = *pick(&mut world.draws, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
     let begin = ExportRequest::Begin { includes: LogIndex::new(world.draws.below(30)) };
-    let read = ExportRequest::Read(pick(&mut world.draws, &[0, 0, 1, 2, u64::MAX]));
-    let request = pick(&mut world.draws, &[begin, begin, begin, read, read, ExportRequest::End]);
+    let read = ExportRequest::Read(*pick(&mut world.draws, &[0, 0, 1, 2, u64::MAX]));
+    let request = *pick(&mut world.draws, &[begin, begin, begin, read, read, ExportRequest::End]);
     (envelope::request(envelope::EXPORT, &(key, request)), Expected::Export(key))
 }
 
@@ -226,18 +226,19 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 
 /// Fences or deregisters a node, which may be running.
 fn evict(world: &mut World, asked: u64) -> (Request, Expected) {
-    let node = id(world.draws.between(1, NODES + 1));
+    let node = node_id(world.draws.between(1, NODES + 1));
     let record = world.processes.node(asked).metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [
         Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
         Command::DeregisterNode { node, epoch },
     ];
-    (Request::Propose(Proposal::Metadata(Box::new(pick(&mut world.draws, &commands)))), Expected::Anything)
+    let command = pick(&mut world.draws, &commands).clone();
+    (Request::Propose(Proposal::Metadata(Box::new(command))), Expected::Anything)
 }
 
 fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
-    let count = pick(&mut world.draws, &[0, 1, ENDED_MAX + 1]);
+    let count = *pick(&mut world.draws, &[0, 1, ENDED_MAX + 1]);
     let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); count];
     let release = world.draws.below(2);
     let expected = if count > ENDED_MAX { Expected::Rejection } else { Expected::Anything };
@@ -256,10 +257,10 @@ fn principal(world: &mut World) -> Principal {
         named("client"),
         named("shop.client"),
         named("shop.client"),
-        Caller::Node(id(1)).into(),
-        Caller::Node(id(STRANGER)).into(),
+        Caller::Node(node_id(1)).into(),
+        Caller::Node(node_id(STRANGER)).into(),
     ];
-    pick(&mut world.draws, &all)
+    *pick(&mut world.draws, &all)
 }
 
 fn named(name: &str) -> Principal {

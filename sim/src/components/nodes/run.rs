@@ -10,9 +10,11 @@ use super::checker::Expected;
 use super::forgery::{self, RACK_BYTES_MAX};
 use super::marks::Mark;
 use super::requests;
-use super::settings::{NODES, STRANGER, id, pick};
+use super::settings::{NODES, STRANGER};
 use super::world::World;
+use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
+use crate::kit::runtime::choice::pick;
 
 /// Number of actions in a run.
 const ACTIONS: usize = 200;
@@ -114,7 +116,7 @@ impl Run<'_> {
             }
             Action::Outage => {
                 let outage =
-                    pick(&mut world.draws, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
+                    *pick(&mut world.draws, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
                 self.outage = world.draws.chance(2, 3).then_some((node, outage));
             }
             Action::Replay => self.replay(node),
@@ -126,7 +128,7 @@ impl Run<'_> {
             }
             Action::Leave => world.give(node, NodeInput::leave()),
             Action::Pause => {
-                let seconds = pick(&mut world.draws, &[3, 6, 11, 130]);
+                let seconds = *pick(&mut world.draws, &[3, 6, 11, 130]);
                 world.skip(Duration::from_secs(seconds));
             }
             Action::Flood => self.flood(),
@@ -175,14 +177,14 @@ impl Run<'_> {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.is_faulty(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.draws, from, message.clone()) {
-                self.world.processes.handle(to, NodeInput::message(id(from), variant.into()));
+                self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
             }
             if self.kept.len() == KEPT_MAX {
                 self.kept.swap_remove(self.world.draw(KEPT_MAX));
             }
             self.kept.push((from, to, message.clone()));
         }
-        self.world.processes.handle(to, NodeInput::message(id(from), message.into()));
+        self.world.processes.handle(to, NodeInput::message(node_id(from), message.into()));
     }
 
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
@@ -190,12 +192,12 @@ impl Run<'_> {
         if job.uses_state_machine() || !self.is_faulty(5) {
             return self.world.give(node, job.run());
         }
-        let results = match job.into_released(id(node)) {
+        let results = match job.into_released(node_id(node)) {
             Job::Background(job) => (0..=self.world.draw(2)).map(|_| job.failed()).collect(),
             job @ Job::Snapshot(_) => vec![job.run()],
         };
         for result in results {
-            self.world.processes.handle(node, NodeInput::of_released(result, id(node)));
+            self.world.processes.handle(node, NodeInput::of_released(result, node_id(node)));
         }
         self.world.drain(node);
     }
@@ -203,7 +205,7 @@ impl Run<'_> {
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
     fn replay(&mut self, wrong: u64) {
         for _ in 0..self.kept.len().min(20) {
-            let (mut from, mut to, message) = pick(&mut self.world.draws, &self.kept);
+            let (mut from, mut to, message) = pick(&mut self.world.draws, &self.kept).clone();
             match (self.world.draw(4), &message) {
                 (_, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. }) => {}
                 (0, _) => from = STRANGER,
@@ -211,7 +213,7 @@ impl Run<'_> {
                 _ => {}
             }
             self.world.expects_alarms = true;
-            self.world.give(to, NodeInput::message(id(from), message.into()));
+            self.world.give(to, NodeInput::message(node_id(from), message.into()));
             self.world.expects_alarms = false;
         }
     }
@@ -241,12 +243,12 @@ impl Run<'_> {
             0 => Input::Read { id: read, batches: Vec::new() },
             1 => Input::ReadFailed { id: read, reason: "a simulated fault".to_owned() },
             2 => Input::Message {
-                from: id(node % NODES + 1),
+                from: node_id(node % NODES + 1),
                 message: forgery::stray_fetch(&mut self.world.draws),
             },
             _ => return requests::impersonate_driver(self.world, node),
         };
-        self.world.give(node, NodeInput::of_released(input, id(node)));
+        self.world.give(node, NodeInput::of_released(input, node_id(node)));
     }
 
     /// Exceeds a large, fixed limit of the leader. That is slow, so most calls do nothing.
@@ -260,7 +262,7 @@ impl Run<'_> {
                 let term = world.processes.node(leader).standing().expect("it leads").term;
                 let from = leader % NODES + 1;
                 let message = forgery::flood_of_forwards(&mut world.draws, from, term);
-                world.give(leader, NodeInput::message(id(from), message.into()));
+                world.give(leader, NodeInput::message(node_id(from), message.into()));
                 world.wire.clear();
             }
             3 => {
@@ -285,7 +287,7 @@ impl Run<'_> {
             "node {node} remembers too much damage"
         );
         for (registered, record) in machine.metadata().nodes() {
-            let is_valid = registered != id(STRANGER)
+            let is_valid = registered != node_id(STRANGER)
                 && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
             assert!(is_valid || self.world.lies, "an invalid heartbeat has registered node {registered}");
         }

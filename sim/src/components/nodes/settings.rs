@@ -1,16 +1,17 @@
-//! The names of the nodes, and the limits that they share in one run.
+//! The number of nodes, and the limits that they share in one run.
 
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::node::{Config, Limits, Partitioning};
 use rivven_cluster::raft::Timing;
 use rivven_cluster::rng::Stream;
 
 use super::application::Behavior;
-use crate::kit::runtime::choice;
+use crate::cluster::world::identities::node_id;
+use crate::components::driver;
+use crate::kit::runtime::choice::pick;
 
 /// Number of nodes.
 pub(super) const NODES: u64 = 3;
@@ -42,17 +43,17 @@ impl Settings {
     pub(super) fn draw(draws: &mut Stream) -> Settings {
         let usual = Settings::default().limits;
         let limits = Limits {
-            command_bytes_max: pick(draws, &[500, usual.command_bytes_max]),
-            proposals_max: pick(draws, &[2, 30, 200]),
-            reads_max: pick(draws, &[2, 10, 200]),
-            reads_bytes_max: pick(draws, &[100, usual.reads_bytes_max]),
-            answer_bytes_per_turn: pick(draws, &[50, usual.answer_bytes_per_turn]),
-            snapshot_entries: pick(draws, &[5, 5, 20, 200]),
-            snapshot_part_bytes: pick(draws, &[8, 30, 2000]),
-            snapshot_state_bytes_max: pick(draws, &[300, 1000, 1 << 30, 1 << 30]),
+            command_bytes_max: *pick(draws, &[500, usual.command_bytes_max]),
+            proposals_max: *pick(draws, &[2, 30, 200]),
+            reads_max: *pick(draws, &[2, 10, 200]),
+            reads_bytes_max: *pick(draws, &[100, usual.reads_bytes_max]),
+            answer_bytes_per_turn: *pick(draws, &[50, usual.answer_bytes_per_turn]),
+            snapshot_entries: *pick(draws, &[5, 5, 20, 200]),
+            snapshot_part_bytes: *pick(draws, &[8, 30, 2000]),
+            snapshot_state_bytes_max: *pick(draws, &[300, 1000, 1 << 30, 1 << 30]),
             lease_reads: draws.chance(1, 2),
             feature_level_max: if draws.chance(1, 4) {
-                pick(draws, &[1, 3, 5])
+                *pick(draws, &[1, 3, 5])
             } else {
                 usual.feature_level_max
             },
@@ -72,12 +73,10 @@ impl Settings {
 
     pub(super) fn config(&self, node: u64) -> Config {
         let election_timeout = Duration::from_millis(150)..Duration::from_millis(300);
-        let peers = (1..=NODES).filter(|peer| *peer != node).map(name).collect();
         Config {
             timing: Timing { election_timeout, ..Timing::default() },
-            limits: self.limits,
             partitioning: self.partitioning.clone(),
-            ..Config::new(id(node), name(node), peers)
+            ..driver::config(node_id(node), self.limits)
         }
     }
 }
@@ -85,16 +84,4 @@ impl Settings {
 pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
     let knobs = [Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];
     knobs.into_iter().filter(|_| draws.chance(1, 2)).map(|knob| (knob, NonZeroU16::MIN)).collect()
-}
-
-pub(super) fn pick<T: Clone>(draws: &mut Stream, choices: &[T]) -> T {
-    choice::pick(draws, choices).clone()
-}
-
-pub(super) fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("nodes count from 1")
-}
-
-pub(super) fn name(node: u64) -> PeerName {
-    format!("node{node}:9093").parse().expect("a valid name")
 }

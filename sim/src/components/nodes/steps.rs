@@ -12,10 +12,11 @@ use rivven_cluster::partition::replicas::io::{Consume, PartitionRequest, Produce
 use rivven_cluster::session::{Proposal, Ticket};
 
 use super::checker::Expected;
-use super::settings::{NODES, id, name};
+use super::settings::NODES;
 use super::world::World;
 use crate::cluster::workload::admin;
-use crate::components::driver::{Driver as _, link_to};
+use crate::cluster::world::identities::node_id;
+use crate::components::driver::{Driver as _, address, link_to};
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 96;
@@ -71,9 +72,12 @@ impl World {
 
     fn link(&mut self, node: u64) {
         let other = (node + self.draws.below(NODES - 1)) % NODES + 1;
-        self.give(node, NodeInput::link(name(other), LinkState::Down { reason: "a cable".to_owned() }));
-        self.give(node, NodeInput::unreachable(id(other)));
-        self.give(node, link_to(id(other)));
+        self.give(
+            node,
+            NodeInput::link(address(node_id(other)), LinkState::Down { reason: "a cable".to_owned() }),
+        );
+        self.give(node, NodeInput::unreachable(node_id(other)));
+        self.give(node, link_to(node_id(other)));
     }
 
     /// Sends a request of a client or an operator to a node.
@@ -100,7 +104,7 @@ impl World {
             },
             5 => Request::Query { query: key },
             6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
-            7 => Request::HandOver { to: Some(id(self.draws.below(NODES) + 1)) },
+            7 => Request::HandOver { to: Some(node_id(self.draws.below(NODES) + 1)) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
             9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.draws) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),

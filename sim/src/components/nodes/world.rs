@@ -17,7 +17,8 @@ use rivven_cluster::time::Instant;
 use super::application::Application;
 use super::checker::{Checker, Expected};
 use super::disk::Disk;
-use super::settings::{NODES, Settings, id};
+use super::settings::{NODES, Settings};
+use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver, Processes, link_to, recipient};
 use crate::kit::runtime::choice::below;
 
@@ -129,7 +130,7 @@ impl World {
 
     pub(super) fn receive(&mut self, from: u64, to: u64, bytes: &[u8]) {
         match OpaqueMessage::decode(bytes) {
-            Ok(message) => self.give(to, NodeInput::message(id(from), message)),
+            Ok(message) => self.give(to, NodeInput::message(node_id(from), message)),
             Err(error) => assert!(self.lies, "no message is corrupted, but: {error}"),
         }
     }
