@@ -13,7 +13,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::access::Sender;
-use rivven_cluster::id::{NodeId, PeerName, RequestId};
+use rivven_cluster::id::{LogIndex, NodeId, PeerName, RequestId};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
     Config, Limits, LinkState, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Request, StoreTask,
@@ -168,6 +168,10 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
 
     pub(super) fn node(&self, host: H) -> &NodeMachine<M> {
         &self.running[&host].machine
+    }
+
+    pub(super) fn applied(&self, host: H) -> LogIndex {
+        self.node(host).indexes().map(|indexes| indexes.applied).unwrap_or_default()
     }
 
     /// Returns the hosts whose nodes lead, and have committed an entry in their terms.

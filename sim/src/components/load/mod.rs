@@ -8,7 +8,7 @@ mod world;
 
 use core::time::Duration;
 
-use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::id::NodeId;
 use rivven_cluster::kv::Command;
 use rivven_cluster::node::{Limits, Request};
 use rivven_cluster::primitives::to_usize;
@@ -60,8 +60,10 @@ fn get() -> Request {
 }
 
 impl World {
-    fn applied(&self, id: NodeId) -> LogIndex {
-        self.processes.node(id).indexes().map(|indexes| indexes.applied).unwrap_or_default()
+    /// Returns whether a follower applies in time what the leader has applied so far.
+    fn catches_up(&mut self, follower: NodeId, leader: NodeId, within: Duration) -> bool {
+        let written = self.processes.applied(leader);
+        self.reaches(within, |world| world.processes.applied(follower) >= written)
     }
 
     fn is_served(&mut self, at: NodeId, request: Request, within: Duration) -> bool {
@@ -97,8 +99,9 @@ fn constant_reads(world: &mut World) {
     for key in 0..4 {
         world.write(leader, key, 10);
     }
-    let (back_at, written) = (world.processes.now + SECOND / 10, world.applied(leader));
-    while world.applied(follower) < written {
+    let back_at = world.processes.now + SECOND / 10;
+    let written = world.processes.applied(leader);
+    while world.processes.applied(follower) < written {
         assert!(world.processes.now < back_at + SECOND, "reads keep a follower from its log");
         if world.processes.now >= back_at {
             world.cut_off.clear();
@@ -114,11 +117,7 @@ fn quiet_commit(world: &mut World) {
     for key in 0..10 {
         world.rest(20_000, 100_000);
         world.write(leader, key, 10);
-        let written = world.applied(leader);
-        assert!(
-            world.reaches(two_round_trips, |world| world.applied(follower) >= written),
-            "a follower learns of a commit late"
-        );
+        assert!(world.catches_up(follower, leader, two_round_trips), "a follower learns of a commit late");
         for _ in 0..2 {
             world.write(leader, key, 10);
         }
@@ -138,11 +137,8 @@ fn busy_commits(world: &mut World) {
     // Twenty periodic ones for each follower, and one for the first commit.
     let heartbeats = world.heartbeats - before;
     assert!(heartbeats <= 2 * 22, "the leader sends {heartbeats} heartbeats in a second of writes");
-    let (written, soon) = (world.applied(leader), world.latency * 4 + SYNC + Duration::from_millis(1));
-    assert!(
-        world.reaches(soon, |world| world.applied(follower) >= written),
-        "a follower learns of the last commit late"
-    );
+    let soon = world.latency * 4 + SYNC + Duration::from_millis(1);
+    assert!(world.catches_up(follower, leader, soon), "a follower learns of the last commit late");
 }
 
 fn pause(world: &mut World) {
@@ -188,9 +184,8 @@ fn begin_transfer(world: &mut World) -> [NodeId; 3] {
 fn restart_in_transfer(world: &mut World) {
     let [leader, follower, _] = begin_transfer(world);
     world.restart(follower);
-    let written = world.applied(leader);
     assert!(
-        world.reaches(SECOND, |world| world.applied(follower) >= written),
+        world.catches_up(follower, leader, SECOND),
         "a follower waits long for its snapshot after a restart"
     );
     assert!(
@@ -203,7 +198,11 @@ fn lost_sender(world: &mut World) {
     let [leader, follower, other] = begin_transfer(world);
     world.cut_off.insert(leader);
     world.pass(SECOND * 8);
-    assert_eq!(world.applied(follower), world.applied(other), "the follower has not caught up");
+    assert_eq!(
+        world.processes.applied(follower),
+        world.processes.applied(other),
+        "the follower has not caught up"
+    );
     assert_eq!(
         world.processes.node(follower).snapshot_bytes_received(),
         0,

@@ -42,7 +42,10 @@ const OF_CLIENTS: &[(Generator, u64)] = &[
     (|world, node| (world.request(node), Expected::Anything), 30),
     (|world, node| (world.request_of_records(node), Expected::Anything), 30),
     (|_, _| (Request::QueryStale { query: "a".into() }, Expected::Anything), 40),
-    (|world, node| (Request::FollowMetadata { after: applied(world, node) }, Expected::Anything), 1100),
+    (
+        |world, node| (Request::FollowMetadata { after: world.processes.applied(node) }, Expected::Anything),
+        1100,
+    ),
 ];
 /// Those that a node rejects unless an operator sends them.
 const OF_OPERATORS: &[(Generator, u64)] = &[
@@ -147,7 +150,8 @@ fn open_session(world: &mut World, _: u64) -> (Request, Expected) {
 }
 
 fn watch(world: &mut World, node: u64) -> (Request, Expected) {
-    let watch = kv::Query::Watch { range: Range::key(Bytes::from("a")), after: applied(world, node) };
+    let watch =
+        kv::Query::Watch { range: Range::key(Bytes::from("a")), after: world.processes.applied(node) };
     (Request::QueryStale { query: watch.encode() }, Expected::Anything)
 }
 
@@ -196,7 +200,7 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
         4 => Request::snapshot(),
         5 => Request::scrub_rate(world.draws.below(2) << 28),
         6 => envelope::request(*pick(&mut world.draws, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
-        7 => envelope::request(envelope::AWAIT_APPLIED, &applied(world, node).next()),
+        7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied(node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
     };
     (request, Expected::Anything)
@@ -265,8 +269,4 @@ fn principal(world: &mut World) -> Principal {
 
 fn named(name: &str) -> Principal {
     name.parse().expect("a valid name")
-}
-
-fn applied(world: &World, node: u64) -> LogIndex {
-    world.processes.node(node).indexes().map(|indexes| indexes.applied).unwrap_or_default()
 }
