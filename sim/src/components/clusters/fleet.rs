@@ -14,7 +14,6 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
-use rivven_cluster::time::WallSeconds;
 
 use super::history::History;
 use super::host::{HOSTS, Host, Link, address};
@@ -92,16 +91,8 @@ impl Fleet {
         self.links.keys().copied().collect()
     }
 
-    pub(super) fn leaders(&self) -> Vec<u64> {
-        self.processes.leaders()
-    }
-
     pub(super) fn correct_dns(&mut self) {
         self.dns = correct_records();
-    }
-
-    pub(super) fn wall(&self) -> WallSeconds {
-        self.processes.wall()
     }
 
     /// Replaces what is installed on a host, and starts it.

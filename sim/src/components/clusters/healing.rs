@@ -29,7 +29,8 @@ pub(super) fn heal(fleet: &mut Fleet) {
 
 /// Each leader commits a command or yields. Of two connected clusters with different founders, at most one commits.
 fn check_leaders(fleet: &mut Fleet) -> Option<String> {
-    let asked: Vec<_> = fleet.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
+    let asked: Vec<_> =
+        fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
     fleet.pass_millis(2000);
     let mut serving = Vec::new();
     for (host, id) in asked {
@@ -104,7 +105,8 @@ fn check_members(fleet: &Fleet) -> Option<String> {
 /// Returns whether a peer follows a leader whose log a node must refuse, because it is of another state machine.
 fn follows_other_machine(fleet: &Fleet, ours: u64, peer: u64) -> bool {
     let followed = fleet.node(peer).standing().and_then(|standing| standing.leader);
-    let mut leaders = fleet.leaders().into_iter().filter(|leader| Some(fleet.node(*leader).id()) == followed);
+    let mut leaders =
+        fleet.processes.leaders().into_iter().filter(|leader| Some(fleet.node(*leader).id()) == followed);
     leaders.any(|leader| !fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&leader].binary))
 }
 

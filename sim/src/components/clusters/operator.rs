@@ -118,7 +118,7 @@ pub(super) fn operate(fleet: &mut Fleet) {
         if operator.fleet.draws.chance(1, 8) {
             operator.fleet.correct_dns();
         }
-        leaderless = if operator.fleet.leaders().is_empty() { leaderless + 1 } else { 0 };
+        leaderless = if operator.fleet.processes.leaders().is_empty() { leaderless + 1 } else { 0 };
         if leaderless > LEADERLESS_STEPS_MAX {
             return;
         }
@@ -137,7 +137,7 @@ impl Operator<'_> {
         let host = Some(fleet.draw_host())
             .filter(|host| installed.contains(host))
             .unwrap_or_else(|| fleet.pick(&installed));
-        let mut contacts = fleet.leaders();
+        let mut contacts = fleet.processes.leaders();
         if contacts.is_empty() || fleet.draws.chance(1, 6) {
             contacts = fleet.running();
         }
@@ -277,14 +277,14 @@ fn begin_generation(fleet: &Fleet, host: &mut Host, edit: Edit) {
         return;
     }
     if matches!(edit, Edit::Recover) {
-        let plan = durable.survive_at(owner.node, fleet.wall()).expect("a member can be recovered");
+        let plan = durable.survive_at(owner.node, fleet.processes.wall()).expect("a member can be recovered");
         return host.disk.write(&plan.batch).expect("memory does not fail");
     }
     let mut file = Vec::new();
     backup::back_up(&mut host.disk, &owner, &mut file).expect("a member can be backed up");
     host.disk = MemoryStorage::default();
     let backup = Backup::open(&file[..], &owner).expect("the backup is intact");
-    backup.at(fleet.wall()).restore(&mut host.disk).expect("an intact backup can be restored");
+    backup.at(fleet.processes.wall()).restore(&mut host.disk).expect("an intact backup can be restored");
 }
 
 fn draw_template(fleet: &mut Fleet) -> Host {

@@ -41,7 +41,8 @@ pub(super) struct Checker {
     pub(super) answered: usize,
     /// The requests without a reply, by node.
     pub(super) pending: SortedMap<(u64, RequestId), Expected>,
-    lies: bool,
+    /// Whether messages are corrupted in ways that no node can detect.
+    pub(super) lies: bool,
     outcomes: Vec<(Bytes, Reply)>,
     /// For each node, the exports that it certainly had, with the time at which each one began.
     exports: SortedMap<u64, SortedMap<u64, Instant>>,
@@ -53,10 +54,6 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn new(lies: bool) -> Checker {
         Checker { lies, ..Checker::default() }
-    }
-
-    pub(super) fn expect(&mut self, node: u64, request: RequestId, expected: Expected) {
-        self.pending.insert((node, request), expected);
     }
 
     /// Forgets what has ended with the process of a node.

@@ -102,7 +102,7 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
         NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, node_id(node))
     };
     world.processes.get(node).pending.insert(reserved);
-    world.checker.expect(node, reserved, Expected::Rejection);
+    world.checker.pending.insert((node, reserved), Expected::Rejection);
     world.give(node, input);
 }
 

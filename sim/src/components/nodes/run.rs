@@ -95,7 +95,7 @@ impl Run<'_> {
             self.hop();
             self.check_limits(node);
         }
-        if !self.world.lies {
+        if !self.world.checker.lies {
             self.heal();
         }
     }
@@ -289,7 +289,10 @@ impl Run<'_> {
         for (registered, record) in machine.metadata().nodes() {
             let is_valid = registered != node_id(STRANGER)
                 && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
-            assert!(is_valid || self.world.lies, "an invalid heartbeat has registered node {registered}");
+            assert!(
+                is_valid || self.world.checker.lies,
+                "an invalid heartbeat has registered node {registered}"
+            );
         }
     }
 

@@ -55,7 +55,7 @@ impl World {
         let fate = self.draw(24);
         let taken = if fate == 0 { self.wire.get(place).cloned() } else { self.wire.remove(place) };
         let Some((from, to, mut bytes)) = taken.filter(|_| fate != 1) else { return };
-        if self.lies && fate < 5 {
+        if self.checker.lies && fate < 5 {
             self.corrupt(&mut bytes);
         }
         self.receive(from, to, &bytes);

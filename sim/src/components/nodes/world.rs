@@ -33,8 +33,6 @@ pub(super) struct World {
     /// Encoded messages in flight, each with its sender and its recipient.
     pub(super) wire: VecDeque<(u64, u64, Vec<u8>)>,
     starts: u64,
-    /// Whether messages are corrupted in ways that no node can detect.
-    pub(super) lies: bool,
     /// Whether the present input may have the wrong sender or recipient.
     pub(super) expects_alarms: bool,
     pub(super) settings: Settings,
@@ -51,7 +49,6 @@ pub(super) struct Backlog {
 impl World {
     pub(super) fn new(draws: Stream, settings: Settings, lies: bool) -> World {
         let mut world = World {
-            lies,
             draws,
             processes: Processes::new(),
             backlogs: SortedMap::new(),
@@ -116,7 +113,7 @@ impl World {
     /// Passes a request to a node, without draining it.
     pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
         let input = self.processes.request(node, from, request);
-        self.checker.expect(node, self.processes.last_request, expected);
+        self.checker.pending.insert((node, self.processes.last_request), expected);
         self.processes.handle(node, input);
     }
 
@@ -131,7 +128,7 @@ impl World {
     pub(super) fn receive(&mut self, from: u64, to: u64, bytes: &[u8]) {
         match OpaqueMessage::decode(bytes) {
             Ok(message) => self.give(to, NodeInput::message(node_id(from), message)),
-            Err(error) => assert!(self.lies, "no message is corrupted, but: {error}"),
+            Err(error) => assert!(self.checker.lies, "no message is corrupted, but: {error}"),
         }
     }
 
@@ -144,7 +141,7 @@ impl World {
         };
         self.disk(node).is_failing = false;
         assert!(
-            self.lies || !self.disk(node).has_wrong_copy,
+            self.checker.lies || !self.disk(node).has_wrong_copy,
             "node {node} repairs records with a wrong copy"
         );
         if let Some(result) = result {
@@ -159,7 +156,7 @@ impl World {
             drop(task.run(self.disk(node)));
         }
         if let Err(error) = self.boot(node) {
-            assert!(self.lies, "what an honest node wrote makes no sense: {error}");
+            assert!(self.checker.lies, "what an honest node wrote makes no sense: {error}");
             // The driver of a node quarantines the files.
             let mut disk = Disk::default();
             let damaged = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
@@ -205,11 +202,11 @@ impl Driver for World {
             NodeOutput::Store(task) => self.backlog(node).tasks.push_back(task),
             NodeOutput::Job(job) => self.backlog(node).jobs.push_back(job),
             NodeOutput::Event(alarm @ Event::Alarm { .. }) => {
-                assert!(self.lies || self.expects_alarms, "no message is corrupted, but: {alarm:?}");
+                assert!(self.checker.lies || self.expects_alarms, "no message is corrupted, but: {alarm:?}");
             }
             NodeOutput::Event(event) => self.checker.note_event(&event),
             NodeOutput::Stop(result) => {
-                let may_halt = self.lies || self.disk(node).has_failed;
+                let may_halt = self.checker.lies || self.disk(node).has_failed;
                 assert!(result.is_ok() || may_halt, "node {node} halts without a fault: {result:?}");
                 self.restart(node);
             }
