@@ -50,14 +50,6 @@ struct Process {
     saving: Option<(Snapshot, Arc<Mutex<Option<Saved>>>)>,
 }
 
-/// How a process ended.
-enum End {
-    /// It has ended or has to, because of a fault.
-    Broken,
-    /// It was stopped in order.
-    InOrder,
-}
-
 impl Processes {
     pub(super) fn new(seed: Seed, narrates: bool) -> Processes {
         Processes {
@@ -80,8 +72,7 @@ impl Processes {
     pub(super) fn run(&mut self) -> Result<(), String> {
         for number in 0..PROCESSES {
             let folder = self.start(number);
-            let ended = self.run_process(number, &folder);
-            self.end(&folder, ended?)?;
+            self.run_process(number, &folder)?;
         }
         self.marks.add(Mark::MadeInAdvance, self.counts.begun_jobs.load(Ordering::Relaxed));
         self.marks.add(Mark::WaitedForAFile, self.counts.waits.load(Ordering::Relaxed));
@@ -109,32 +100,22 @@ impl Processes {
         }
     }
 
-    /// Ends the threads of a process.
-    fn end(&mut self, folder: &TurnFolder, end: End) -> Result<(), String> {
-        if let End::Broken = end
-            && !folder.has_ended()
-        {
-            folder.folder.cut(Cut::Killed, &mut self.choices);
+    /// Runs a process until all of its threads have ended.
+    fn run_process(&mut self, number: u64, folder: &TurnFolder) -> Result<(), String> {
+        let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
+        match self.work(number, folder) {
+            Err(ProcessError::Rule(what)) => return Err(format!("process {number}: {what}")),
+            Err(ProcessError::Store(error)) if !folder.has_ended() => {
+                if self.counts.failed_syncs.load(Ordering::Relaxed) == failures {
+                    return Err(format!("process {number} fails on a sound disk: {error}"));
+                }
+                folder.folder.cut(Cut::Killed, &mut self.choices);
+            }
+            Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
         }
         folder.turns.wait_for_all();
         self.disk.settle();
         folder.turns.panic().map_or(Ok(()), Err)
-    }
-
-    fn run_process(&mut self, number: u64, folder: &TurnFolder) -> Result<End, String> {
-        let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
-        match self.work(number, folder) {
-            Ok(()) => Ok(End::InOrder),
-            Err(ProcessError::Rule(what)) => Err(format!("process {number}: {what}")),
-            Err(ProcessError::Store(error)) => {
-                let has_failed = self.counts.failed_syncs.load(Ordering::Relaxed) > failures;
-                if folder.has_ended() || has_failed {
-                    Ok(End::Broken)
-                } else {
-                    Err(format!("process {number} fails on a sound disk: {error}"))
-                }
-            }
-        }
     }
 
     /// Opens the store, and carries out operations.
@@ -142,7 +123,7 @@ impl Processes {
         let mut store =
             SegmentStorage::resume_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES, |_| {})?;
         if folder.has_ended() {
-            return Err(ProcessError::Store(has_ended()));
+            return Err(ProcessError::Ended);
         }
         // What the store has read is durable from here on.
         self.disk.settle();
@@ -212,7 +193,7 @@ impl Processes {
             // The batch was not acknowledged.
             self.in_flight = Some(step);
             written?;
-            return Err(ProcessError::Store(has_ended()));
+            return Err(ProcessError::Ended);
         }
         self.disk.settle();
         self.life.done(&step);
@@ -243,7 +224,7 @@ impl Processes {
         process.saver = Some(saver);
         saved?;
         if process.folder.has_ended() {
-            return Err(ProcessError::Store(has_ended()));
+            return Err(ProcessError::Ended);
         }
         self.disk.settle();
         self.life.give_saved(snapshot);
@@ -252,7 +233,7 @@ impl Processes {
 }
 
 /// Describes the first part in which a store differs from what it should hold.
-pub(super) fn difference(found: &Durable, expected: &Durable) -> String {
+fn difference(found: &Durable, expected: &Durable) -> String {
     let snapshot = |durable: &Durable| {
         durable
             .snapshot
@@ -277,14 +258,12 @@ pub(super) fn difference(found: &Durable, expected: &Durable) -> String {
     )
 }
 
-fn has_ended() -> StorageError {
-    StorageError::Failed { place: "the process".to_owned(), reason: "it has ended".to_owned() }
-}
-
 /// Why a process does not go on.
 enum ProcessError {
     /// An error of the store. A fault may explain it.
     Store(StorageError),
+    /// The process has ended, although its last call succeeded.
+    Ended,
     /// A broken rule.
     Rule(String),
 }
