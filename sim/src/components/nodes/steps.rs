@@ -71,13 +71,10 @@ impl World {
     }
 
     fn link(&mut self, node: u64) {
-        let other = (node + self.draws.below(NODES - 1)) % NODES + 1;
-        self.give(
-            node,
-            NodeInput::link(address(node_id(other)), LinkState::Down { reason: "a cable".to_owned() }),
-        );
-        self.give(node, NodeInput::unreachable(node_id(other)));
-        self.give(node, link_to(node_id(other)));
+        let other = node_id((node + self.draws.below(NODES - 1)) % NODES + 1);
+        self.give(node, NodeInput::link(address(other), LinkState::Down { reason: "a cable".to_owned() }));
+        self.give(node, NodeInput::unreachable(other));
+        self.give(node, link_to(other));
     }
 
     /// Sends a request of a client or an operator to a node.
