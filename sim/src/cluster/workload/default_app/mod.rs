@@ -15,6 +15,7 @@ use bytes::Bytes;
 use rivven_cluster::Typed;
 use rivven_cluster::kv::{Answer, Command, KeyValue, WithMap, own_query};
 use rivven_cluster::primitives::to_usize;
+use rivven_cluster::quic::IndirectMachine;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{DatabaseResult, Stored};
@@ -54,6 +55,16 @@ impl DefaultApp {
         }
     }
 
+    /// Creates the state machine of a release, with its state in memory.
+    fn in_memory(&self, release: u16) -> Binary {
+        match (self.program, release) {
+            (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
+            (Program::LedgerUpgrade, 1) => Binary::First(WithMap::new(Typed::default())),
+            (Program::Ledger | Program::LedgerUpgrade, _) => Binary::Second(WithMap::new(Typed::default())),
+            (Program::MapUpgrade, _) => Binary::Second(WithMap::new(Typed::default()).machine_since(2)),
+        }
+    }
+
     fn value(&self, ticket: Ticket, choices: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
         let length = to_usize(choices.below(self.value_bytes_max));
@@ -65,11 +76,11 @@ impl DefaultApp {
 }
 
 impl Application for DefaultApp {
-    type Machine = Binary;
+    type Machine = IndirectMachine<Binary>;
     /// The value that the client last saw, by key.
     type Memory = SortedMap<Bytes, Bytes>;
 
-    fn machine(&self) -> Binary {
+    fn machine(&self) -> Self::Machine {
         self.machine_of(1)
     }
 
@@ -77,24 +88,19 @@ impl Application for DefaultApp {
         if matches!(self.program, Program::LedgerUpgrade | Program::MapUpgrade) { 2 } else { 1 }
     }
 
-    fn machine_of(&self, release: u16) -> Binary {
-        match (self.program, release) {
-            (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
-            (Program::LedgerUpgrade, 1) => Binary::First(WithMap::new(Typed::default())),
-            (Program::Ledger | Program::LedgerUpgrade, _) => Binary::Second(WithMap::new(Typed::default())),
-            (Program::MapUpgrade, _) => Binary::Second(WithMap::new(Typed::default()).machine_since(2)),
-        }
+    fn machine_of(&self, release: u16) -> Self::Machine {
+        IndirectMachine::new(self.in_memory(release))
     }
 
-    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Binary> {
-        let (mut stored, limits) = match (self.machine_of(release), self.on_disk) {
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Self::Machine> {
+        let (mut stored, limits) = match (self.in_memory(release), self.on_disk) {
             (Binary::First(_), Some(limits)) => {
                 (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), limits)?)?, limits)
             }
             (Binary::Second(_), Some(limits)) => {
                 (Stored::open(LedgerOnDisk::<2>::open(disk.clone(), limits)?)?, limits)
             }
-            (in_memory, _) => return Ok(in_memory),
+            (in_memory, _) => return Ok(IndirectMachine::new(in_memory)),
         };
         if limits.capacity > 0 {
             disk.set_capacity(limits.capacity);
@@ -102,7 +108,8 @@ impl Application for DefaultApp {
         }
         let both =
             WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
-        Ok(Binary::OnDisk(both.machine_since(if self.program == Program::MapUpgrade { 2 } else { 1 })))
+        let since = if self.program == Program::MapUpgrade { 2 } else { 1 };
+        Ok(IndirectMachine::new(Binary::OnDisk(both.machine_since(since))))
     }
 
     fn is_built_in(&self) -> bool {
@@ -117,16 +124,16 @@ impl Application for DefaultApp {
         self.on_disk.map(|limits| limits.burst_at).filter(|at| *at > 0)
     }
 
-    fn impostor(&self) -> Option<Binary> {
-        Some(Binary::Other(Typed::default()))
+    fn impostor(&self) -> Option<Self::Machine> {
+        Some(IndirectMachine::new(Binary::Other(Typed::default())))
     }
 
     fn silent_command(&self, value: u64) -> Option<Bytes> {
         Some(Typed::<Ledger<2>>::command(&ledger::Command::Scribble(value)))
     }
 
-    fn check(&self, machine: &Binary) -> Result<(), String> {
-        match machine {
+    fn check(&self, machine: &Self::Machine) -> Result<(), String> {
+        match machine.get_ref() {
             Binary::First(both) => both.machine().state().audit(),
             Binary::Second(both) => both.machine().state().audit(),
             // A ledger on disk audits itself.
