@@ -30,7 +30,7 @@ impl Actor {
     #[track_caller]
     pub(super) fn require(&self, is_right: bool, result: impl Debug) {
         if !is_right {
-            self.report(WorkloadEvent::Violated(Rule::Model, self.describe(&result)));
+            self.violate(Rule::Model, self.describe(&result));
         }
     }
 

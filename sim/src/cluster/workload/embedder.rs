@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::records;
-use super::stage::{Actor, Phase, WorkloadEvent, draw_lifetime};
+use super::stage::{Actor, Phase, draw_lifetime};
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::checkers::{Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
@@ -193,10 +193,7 @@ impl Embedder {
         let (actor, client) = (&self.actor, &self.client);
         let ended = async { while self.in_flight.join_next().await.is_some() {} };
         if timeout(AT_ONCE, ended).await.is_err() {
-            actor.report(WorkloadEvent::Violated(
-                Rule::Clients,
-                "a write outlasts the shutdown of its client".to_owned(),
-            ));
+            actor.violate(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());
         }
         let closed = || PartitionError::from(ClientError::Closed);
         expect(actor, "get", client.get("key"), ClientError::Closed).await;
@@ -223,9 +220,6 @@ async fn expect<T, E: Debug + PartialEq>(
 ) {
     let outcome = timeout(AT_ONCE, call).await.map(|result| result.map(drop));
     if outcome != Ok(Err(error)) {
-        actor.report(WorkloadEvent::Violated(
-            Rule::Clients,
-            format!("after a shutdown, {name} ends with {outcome:?}"),
-        ));
+        actor.violate(Rule::Clients, format!("after a shutdown, {name} ends with {outcome:?}"));
     }
 }

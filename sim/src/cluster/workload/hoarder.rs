@@ -9,7 +9,7 @@ use rivven_cluster::node::{Caller, Rejection};
 use tokio::time::Instant;
 
 use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
-use super::stage::{Actor, Phase, WorkloadEvent};
+use super::stage::{Actor, Phase};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 
@@ -53,7 +53,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         return;
     }
     let what = "the disks of the databases stay full although their data is deleted";
-    actor.report(WorkloadEvent::Violated(Rule::Resources, what.to_owned()));
+    actor.violate(Rule::Resources, what.to_owned());
 }
 
 /// Keeps commands in flight for a while, from a time in milliseconds on.

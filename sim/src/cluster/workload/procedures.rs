@@ -115,7 +115,7 @@ impl Operator {
     }
 
     fn violates(&self, what: String) {
-        self.actor.report(WorkloadEvent::Violated(Rule::Procedures, what));
+        self.actor.violate(Rule::Procedures, what);
     }
 
     async fn is_ready(&self, host: u64) -> Result<(), String> {

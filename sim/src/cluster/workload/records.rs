@@ -17,7 +17,7 @@ use rivven_cluster::{Client, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::stage::{Actor, Phase, WorkloadEvent};
+use super::stage::{Actor, Phase};
 use crate::cluster::app::formats::{FORMAT, ordered_value};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
@@ -160,7 +160,7 @@ impl LastCommitted {
         let Some((partition, offset)) = sending.await else { return };
         let last = lock(&self.0).insert(partition, (number, offset));
         if last.is_some_and(|last| (last.0 < number) != (last.1 < offset)) {
-            actor.report(WorkloadEvent::Told(ClientResponse::Reordered(partition)));
+            actor.tell(ClientResponse::Reordered(partition));
         }
     }
 }
@@ -207,17 +207,13 @@ pub(super) async fn send(
         }
         Ok(Ok(written)) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {
-                actor.report(WorkloadEvent::Told(ClientResponse::Record {
-                    partition: written.partition,
-                    offset,
-                    value,
-                }));
+                actor.tell(ClientResponse::Record { partition: written.partition, offset, value });
                 return Some((written.partition, offset));
             }
             None => actor.reach(Mark::WrittenWithoutAll),
         },
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
-        Err(_) => actor.report(WorkloadEvent::Told(ClientResponse::Unwritten(value))),
+        Err(_) => actor.tell(ClientResponse::Unwritten(value)),
     }
     None
 }
@@ -228,15 +224,11 @@ pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[C
         records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
     {
         let what = format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
-        actor.report(WorkloadEvent::Violated(Rule::Records, what));
+        actor.violate(Rule::Records, what);
     }
     for Consumed { offset, record, .. } in
         records.first().into_iter().chain(actor.pick(records)).chain(records.last())
     {
-        actor.report(WorkloadEvent::Told(ClientResponse::Record {
-            partition,
-            offset: *offset,
-            value: record.value.clone(),
-        }));
+        actor.tell(ClientResponse::Record { partition, offset: *offset, value: record.value.clone() });
     }
 }

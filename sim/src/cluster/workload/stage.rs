@@ -437,6 +437,15 @@ impl Actor {
         self.report(WorkloadEvent::Observed(observation));
     }
 
+    /// Reports what a producer or consumer was told.
+    pub(super) fn tell(&self, response: ClientResponse) {
+        self.report(WorkloadEvent::Told(response));
+    }
+
+    pub(super) fn violate(&self, rule: Rule, what: String) {
+        self.report(WorkloadEvent::Violated(rule, what));
+    }
+
     pub(crate) fn reach(&self, mark: Mark) {
         self.report(WorkloadEvent::Reached(mark));
     }

@@ -18,7 +18,7 @@ use crate::cluster::app::formats::UNMODELLED;
 use crate::cluster::checkers::transactions::begins;
 use crate::cluster::checkers::{Observation, Rule, When};
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, draw_lifetime};
 use crate::cluster::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
@@ -176,7 +176,7 @@ impl Accountant<'_> {
             && self.actor.call(client.get(UNMODELLED)).await == Ok(Some(value))
         {
             let what = format!("a transaction has written a key, and then failed: {refusal}");
-            self.actor.report(WorkloadEvent::Violated(Rule::Transactions, what));
+            self.actor.violate(Rule::Transactions, what);
         }
     }
 

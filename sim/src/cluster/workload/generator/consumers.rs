@@ -18,7 +18,7 @@ use super::caller::{Caller, Made};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::records::{choose, report_records};
-use crate::cluster::workload::stage::{Actor, WorkloadEvent};
+use crate::cluster::workload::stage::Actor;
 
 /// The consumers of one caller, by their topic and partition.
 #[derive(Default)]
@@ -84,7 +84,7 @@ impl CheckedConsumer {
         self.check_topic(actor);
         actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
         let partition = Consumer::partition(&self.consumer)?;
-        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start: offsets.start }));
+        actor.tell(ClientResponse::Trimmed { partition, start: offsets.start });
         Some(())
     }
 
@@ -96,11 +96,7 @@ impl CheckedConsumer {
         for batch in &batches {
             self.boundaries.extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
         }
-        actor.report(WorkloadEvent::Told(ClientResponse::Read {
-            partition: position.partition(),
-            from,
-            batches,
-        }));
+        actor.tell(ClientResponse::Read { partition: position.partition(), from, batches });
         Some(())
     }
 
@@ -120,10 +116,7 @@ impl CheckedConsumer {
         };
         self.seen = None;
         let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
-        actor.report(WorkloadEvent::Told(ClientResponse::MayDelete {
-            partition: position.partition(),
-            before,
-        }));
+        actor.tell(ClientResponse::MayDelete { partition: position.partition(), before });
         let deleted = if actor.one_in(2) {
             let deleted = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
             deleted.inspect(|_| self.check_topic(actor))
@@ -131,10 +124,7 @@ impl CheckedConsumer {
             actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
         };
         if let Ok(start) = deleted {
-            actor.report(WorkloadEvent::Told(ClientResponse::Trimmed {
-                partition: position.partition(),
-                start,
-            }));
+            actor.tell(ClientResponse::Trimmed { partition: position.partition(), start });
             self.claim_deleted(actor, position.partition(), before, start);
             actor.reach(Mark::RecordsDeleted);
         }
@@ -170,7 +160,7 @@ impl CheckedConsumer {
             if let Some(found) =
                 found.ok().filter(|found| offset < *found && self.consumer.partition() == Some(partition))
             {
-                actor.report(WorkloadEvent::Told(ClientResponse::Skipped { partition, offset, time, found }));
+                actor.tell(ClientResponse::Skipped { partition, offset, time, found });
             }
             return;
         }
@@ -183,11 +173,11 @@ impl CheckedConsumer {
         let Ok(found) = actor.call_with(self.needs.clone(), found).await else { return };
         if let Some(partition) = self.consumer.partition().filter(|_| old < found) {
             // Only the start of the log takes a search beyond its record.
-            actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start: found }));
+            actor.tell(ClientResponse::Trimmed { partition, start: found });
         }
         if let Some(wanted) = wanted.filter(|wanted| found < *wanted) {
             let what = format!("a search for the batch at {wanted} has found offset {found}");
-            actor.report(WorkloadEvent::Violated(Rule::Records, what));
+            actor.violate(Rule::Records, what);
         }
     }
 
@@ -196,7 +186,7 @@ impl CheckedConsumer {
         let own = self.consumer.position().map(RecordPosition::partition);
         if let Some((own, asked)) = own.zip(self.consumer.partition()).filter(|(own, asked)| own != asked) {
             let what = format!("a consumer with a position in {own} has used the log of {asked}");
-            actor.report(WorkloadEvent::Violated(Rule::Records, what));
+            actor.violate(Rule::Records, what);
         }
     }
 
@@ -214,7 +204,7 @@ impl CheckedConsumer {
                     records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
                 {
                     let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
-                    actor.report(WorkloadEvent::Violated(Rule::Records, what));
+                    actor.violate(Rule::Records, what);
                 }
                 self.due = records.last().map(|last| last.offset.next()).or(self.due);
                 if let Some(first) = records.first().filter(|_| self.sample.is_none() || actor.one_in(4)) {
@@ -233,12 +223,12 @@ impl CheckedConsumer {
                 }
                 match skipped {
                     Some(Discontinuity::Deleted { start, .. }) => {
-                        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }))
+                        actor.tell(ClientResponse::Trimmed { partition, start })
                     }
                     Some(Discontinuity::Differs { .. })
                         if self.sought_in.take().is_none_or(|sought| sought == partition) =>
                     {
-                        actor.report(WorkloadEvent::Told(ClientResponse::Diverged(partition)))
+                        actor.tell(ClientResponse::Diverged(partition))
                     }
                     Some(_) => {}
                     None => self.consumer.seek(StartAt::Earliest),

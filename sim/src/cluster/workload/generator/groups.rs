@@ -15,7 +15,7 @@ use crate::cluster::app::formats::GROUP;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, State, When};
 use crate::cluster::workload::records::report_records;
-use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, draw_lifetime};
 
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
 const OWN: &str = "spare/group";
@@ -77,7 +77,7 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
     actor.require(position.partition().number == number && is_there, (start, &position));
     if start == StartAt::Earliest {
         let (partition, start) = (position.partition(), position.offset());
-        actor.report(WorkloadEvent::Told(ClientResponse::Trimmed { partition, start }));
+        actor.tell(ClientResponse::Trimmed { partition, start });
     }
     let meanwhile = actor.meanwhile();
     actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;

@@ -18,7 +18,7 @@ use super::caller::{Caller, Made};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::records::choose;
-use crate::cluster::workload::stage::{Actor, WorkloadEvent, draw_lifetime};
+use crate::cluster::workload::stage::{Actor, draw_lifetime};
 use crate::cluster::world::identities::node_id;
 
 /// An ID that no node of a run has.
@@ -42,7 +42,7 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         (_, _) => use_topic(actor, caller.manager().await?).await?,
     };
     if has_succeeded {
-        actor.report(WorkloadEvent::Violated(Rule::Clients, format!("{what} succeeded")));
+        actor.violate(Rule::Clients, format!("{what} succeeded"));
     }
     actor.reach(Mark::BlunderRejected);
     Some(())
