@@ -115,6 +115,13 @@ pub fn create_large(metadata: &Metadata, partitions: u64) -> Option<Command> {
     Some(Command::CreateTopic { spec, assignments })
 }
 
+/// Returns the command that creates a topic with one replica of each partition.
+pub(super) fn create_unreplicated(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
+    let (recovery, retention) = (Recovery::Manual, Retention::default());
+    let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
+    Command::CreateTopic { spec, assignments }
+}
+
 /// Draws a retention: a few records, a few seconds, longer than a run, or unlimited.
 fn keep(choices: &mut Stream) -> Retention {
     let bytes = choices.chance(1, 4).then(|| choices.between(0, 1000));

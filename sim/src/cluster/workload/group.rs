@@ -31,7 +31,8 @@ use crate::kit::runtime::choice::pick;
 /// Time that a member has for the records of a partition that it must give up.
 const HAND_OVER: Duration = Duration::from_millis(800);
 
-fn topic() -> Needs {
+/// Returns what the calls of a group need.
+pub(super) fn topic() -> Needs {
     Needs::Topic(FIRST_TOPIC.to_owned())
 }
 

@@ -8,14 +8,14 @@ use core::time::Duration;
 
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Members, Part};
-use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Recovery, TopicSpec};
-use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, StopObstacle, Welcome};
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
 
+use super::admin::create_unreplicated;
 use super::records::open_manager;
 use super::stage::{Actor, HostCommand, Phase, WorkloadEvent};
 use crate::cluster::checkers::{Exemption, Rule};
@@ -314,13 +314,8 @@ impl Operator {
         if self.actor.shape().beat_interval == 0 {
             return false;
         }
-        let (name, recovery, retention) = (SCRATCH.to_owned(), Recovery::Manual, Retention::default());
-        let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
-        self.actor
-            .demand(
-                self.client.propose_metadata(Command::CreateTopic { spec, assignments: vec![vec![node]] }),
-            )
-            .await;
+        let command = create_unreplicated(SCRATCH, vec![vec![node]]);
+        self.actor.demand(self.client.propose_metadata(command)).await;
         true
     }
 

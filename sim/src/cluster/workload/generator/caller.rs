@@ -104,6 +104,6 @@ impl Caller {
     }
 }
 
-fn open(actor: &Actor, is_operator: bool) -> Client {
+pub(super) fn open(actor: &Actor, is_operator: bool) -> Client {
     actor.open(if is_operator { node::Caller::Operator } else { node::Caller::Client })
 }

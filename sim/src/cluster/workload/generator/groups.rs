@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use super::caller::{Caller, Made};
 use crate::cluster::app::formats::GROUP;
 use crate::cluster::app::names::FIRST_TOPIC;
-use crate::cluster::checkers::{ClientResponse, Needs, State, When};
+use crate::cluster::checkers::{ClientResponse, State, When};
+use crate::cluster::workload::group::topic;
 use crate::cluster::workload::records::report_records;
 use crate::cluster::workload::stage::{Actor, draw_lifetime};
 
@@ -147,8 +148,4 @@ fn positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPo
         .iter()
         .map(|(key, entry)| Some((GroupKeys::parse(key)?.2, keys.decode_position(&entry.value).ok()?)))
         .collect()
-}
-
-fn topic() -> Needs {
-    Needs::Topic(FIRST_TOPIC.to_owned())
 }

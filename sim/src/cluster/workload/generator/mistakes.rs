@@ -7,16 +7,16 @@ use rivven_cluster::access::{Access, Grant, PolicyError, Principal, Resource, Re
 use rivven_cluster::client::{ClientSession, NewTopic, ProducerSettings, StartAt};
 use rivven_cluster::id::{LogIndex, NodeId, Offset, PeerName};
 use rivven_cluster::node::{Limits, Reply, Request};
-use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata, Recovery, TopicSpec};
+use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata};
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
-use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::quic::AccessError;
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
-use super::caller::{Caller, Made};
+use super::caller::{Caller, Made, open};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::admin::create_unreplicated;
 use crate::cluster::workload::records::choose;
 use crate::cluster::workload::stage::{Actor, draw_lifetime};
 use crate::cluster::world::identities::node_id;
@@ -30,7 +30,7 @@ type Attempt = Option<(String, bool)>;
 pub(super) async fn call(caller: &mut Caller) -> Made {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
-    let client = &actor.open(if is_operator { node::Caller::Operator } else { node::Caller::Client });
+    let client = &open(actor, is_operator);
     let (what, has_succeeded) = match (actor.below(12), is_operator) {
         (0..3, false) => trespass(actor, client).await?,
         (0..3, true) => change_members(actor, client).await?,
@@ -117,16 +117,13 @@ fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 /// Draws a command that not even an operator may send, or that the metadata rejects.
 fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
-    let topic = |name: &str, assignments: Vec<Vec<NodeId>>| {
-        let (recovery, retention) = (Recovery::Manual, Retention::default());
-        let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
-        Command::CreateTopic { spec, assignments }
-    };
     Some(match actor.below(7) {
-        0 => topic(actor.pick(["", ".", "..", "a b", "ä", &"a".repeat(250)])?, vec![vec![node]]),
-        1 => topic("blunder", Vec::new()),
-        2 => topic("blunder", vec![vec![node, node]]),
-        3 => topic("blunder", vec![vec![node_id(STRANGER)]]),
+        0 => {
+            create_unreplicated(actor.pick(["", ".", "..", "a b", "ä", &"a".repeat(250)])?, vec![vec![node]])
+        }
+        1 => create_unreplicated("blunder", Vec::new()),
+        2 => create_unreplicated("blunder", vec![vec![node, node]]),
+        3 => create_unreplicated("blunder", vec![vec![node_id(STRANGER)]]),
         4 => Command::SetShare { node, seen: record.changed, weight: 0, rack: None },
         5 => Command::FinishPlan { plan: metadata.plan()?.id },
         _ => {

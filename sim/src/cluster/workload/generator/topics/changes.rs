@@ -278,7 +278,7 @@ fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
     let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
-    let large = || create_large(metadata, shape.partitions).filter(|_| shape.is_crowded());
+    let large = || create_large(metadata, shape.partitions);
     actor.draw(|choices| match metadata.topic_named(FIRST_TOPIC) {
         None if are_up => create(metadata, FIRST_TOPIC.to_owned(), choices),
         None if choices.chance(4, 5) => None,
