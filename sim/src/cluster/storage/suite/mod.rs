@@ -247,16 +247,22 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
     store.tidy().map(|_| ())
 }
 
+/// Performs the next operation on a disk without faults, and records it as durable. Returns the operation.
+fn advance<R: Rig>(rig: &R, store: &mut R::Store, life: &mut Life) -> Step {
+    let step = life.step();
+    carry_out(store, &step).expect("a sound disk");
+    rig.settle();
+    life.done(&step);
+    step
+}
+
 /// Checks that a store returns what was written to it, including after it is reopened.
 pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
     for number in 0..steps {
-        let step = life.step();
-        carry_out(&mut store, &step).expect("a sound disk");
-        rig.settle();
-        life.done(&step);
+        let step = advance(&rig, &mut store, &mut life);
         if number % 7 == 0 {
             drop(store);
             rig.settle();
@@ -314,10 +320,7 @@ fn continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, m
             );
             life.check_records(&mut again);
         }
-        let next = life.step();
-        carry_out(&mut store, &next).expect("a sound disk");
-        rig.settle();
-        life.done(&next);
+        advance(rig, &mut store, &mut life);
     }
 }
 
@@ -375,10 +378,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         life.take_saved();
         life.check_records(&mut store);
         for _ in 0..random.between(1, 12) {
-            let step = life.step();
-            carry_out(&mut store, &step).expect("a sound disk");
-            rig.settle();
-            life.done(&step);
+            advance(&rig, &mut store, &mut life);
         }
         let step = life.step();
         if random.chance(1, 3) {
@@ -418,10 +418,7 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     let mut random = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..6 {
-        let step = life.step();
-        carry_out(&mut store, &step).expect("a sound disk");
-        rig.settle();
-        life.done(&step);
+        advance(&rig, &mut store, &mut life);
     }
     let step = loop {
         let step = life.step();
@@ -453,13 +450,10 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
     let mut store = rig.open().expect("an empty disk");
     let mut before_last = Durable::default();
     for _ in 0..steps {
-        let step = life.step();
-        carry_out(&mut store, &step).expect("a sound disk");
-        rig.settle();
-        if matches!(step, Step::Write(_)) {
-            before_last = life.durable.clone();
+        let before = life.durable.clone();
+        if matches!(advance(&rig, &mut store, &mut life), Step::Write(_)) {
+            before_last = before;
         }
-        life.done(&step);
     }
     drop(store);
     rig.settle();
