@@ -9,7 +9,6 @@ use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::Cut;
 use crate::kit::faults::Fault;
-pub use crate::kit::runtime::choice::below;
 
 /// The contents of a disk, and of the page cache above it. Copies are made often, so they share their bytes.
 pub trait Contents: Clone + Default {
@@ -29,7 +28,6 @@ pub trait Contents: Clone + Default {
 }
 
 /// A disk, with the commands that it has not yet reported as done.
-#[derive(Clone)]
 pub struct BusyDisk<C: Contents> {
     /// Number of processes that have ended. A process that has ended cannot reach the disk.
     pub ended: u64,
@@ -74,11 +72,6 @@ impl<C: Contents> BusyDisk<C> {
     /// Returns the commands since the disk last reported that it was done.
     pub fn recent(&self) -> &[C::Command] {
         &self.recent
-    }
-
-    /// Returns the number of these commands.
-    pub fn pending(&self) -> usize {
-        self.recent.len()
     }
 
     /// Reports all commands as done.

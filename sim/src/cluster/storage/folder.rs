@@ -130,7 +130,7 @@ impl SimFolder {
 
     /// Returns the number of changes since the disk last reported that it was done.
     pub fn pending(&self) -> usize {
-        lock(&self.disk).pending()
+        lock(&self.disk).recent().len()
     }
 
     /// Checks that one of these changes creates, renames or removes a file.
