@@ -23,7 +23,6 @@ use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 
 /// The software on all hosts. Times are in milliseconds.
-#[derive(Clone)]
 pub(super) struct Roster {
     shape: Shape,
     upgrades: Upgrades,

@@ -428,7 +428,7 @@ impl Medium for SimFolder {
 }
 
 /// A copy of the content of a disk.
-#[derive(Clone, PartialEq)]
+#[derive(PartialEq)]
 pub(super) enum Image {
     Durable(Box<(Durable, Logs<Bytes>)>),
     Blocks(Content),

@@ -11,7 +11,6 @@ use crate::cluster::checkers::ClientResponse;
 use crate::cluster::observe::questions::{answers, questions};
 
 /// What the answer to a question claims about committed records.
-#[derive(Clone, Copy)]
 enum Claim {
     Has(Stamp),
     From { consume: Consume, asked_in: Option<LeaderEpoch> },
@@ -20,7 +19,7 @@ enum Claim {
 }
 
 /// The claims of the questions that one process has not answered yet.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Claims {
     /// The session of each request. One that travels alone has its ID instead.
     sessions: SortedMap<RequestId, u64>,

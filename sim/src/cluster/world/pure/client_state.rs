@@ -26,7 +26,6 @@ pub(super) struct Worker<M> {
 }
 
 /// A call without an answer.
-#[derive(Clone)]
 pub(super) struct PendingCall {
     pub(super) call: Call,
     /// Whether the session for it is being opened or renewed.

@@ -13,7 +13,7 @@ use crate::cluster::world::names::Address;
 pub(super) const FIRST_CLIENT: u64 = 2000;
 
 /// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) enum Event {
     /// A message arrives at a host. `ids` are those of its sender and its receiver.
     Message { ids: (u64, u64), to: u64, message: Message },

@@ -33,7 +33,7 @@ const COPIES_MAX: u64 = 4;
 const REPETITIONS_MAX: u64 = 2;
 
 /// What a link carries.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) enum LinkMessage {
     /// A message between two node IDs.
     Message((u64, u64), Message),
@@ -141,7 +141,7 @@ pub(super) enum Sent {
 }
 
 /// One direction of a connection. Times are in nanoseconds.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Link {
     /// Time at which the last byte that is on its way leaves.
     busy_until: u64,
