@@ -5,9 +5,8 @@ use rivven_cluster::node::{Lane, Message, Node};
 use rivven_cluster::raft::{self, Body};
 
 use super::network::link_down;
-use super::process::Process;
 use super::{World, place};
-use crate::cluster::app::Application;
+use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::names::Address;
@@ -68,11 +67,8 @@ impl<A: Application> World<A> {
         host % self.scenario.shape.nodes + 1
     }
 
-    fn nodes(
-        &self,
-    ) -> impl Iterator<Item = (u64, &Node<crate::cluster::app::recorded::Recorded<A::Machine>>)> {
-        (1..=self.scenario.shape.nodes)
-            .filter_map(|host| Some((host, self.hosts[place(host)].process.as_ref()?.node()?)))
+    fn nodes(&self) -> impl Iterator<Item = (u64, &Node<Recorded<A::Machine>>)> {
+        (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[place(host)].node()?)))
     }
 
     /// Begins an ailment, if all nodes have recovered from the earlier faults.
@@ -194,6 +190,6 @@ impl<A: Application> World<A> {
         self.hosts[place(from)]
             .process
             .as_ref()
-            .is_none_or(|process: &Process<_>| process.links.values().any(|it| *it == id))
+            .is_none_or(|process| process.links.values().any(|it| *it == id))
     }
 }

@@ -9,7 +9,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
-use super::process::Process;
+use super::host::Host;
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
@@ -26,15 +26,9 @@ const FOREIGN_CALLS: u64 = 60;
 impl<A: Application> World<A> {
     /// Restarts a node with another database, if the cluster can do without its state.
     pub(super) fn replace_database(&mut self, node: u64, by: Substitute, window: &Window) {
-        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
-        let all_have_state = nodes.all(|node| !node.lacks_state());
-        let has_database = |process: &Process<A::Machine>| {
-            process.node().is_some_and(|node| node.state_machine().stored().is_some())
-        };
-        if !all_have_state
-            || !self.can_spare(node)
-            || !self.host(node).process.as_ref().is_some_and(has_database)
-        {
+        let all_have_state = self.hosts.iter().filter_map(Host::node).all(|node| !node.lacks_state());
+        let has_database = self.host(node).node().is_some_and(|node| node.state_machine().stored().is_some());
+        if !all_have_state || !self.can_spare(node) || !has_database {
             return;
         }
         let image = match by {
@@ -78,7 +72,7 @@ impl<A: Application> World<A> {
         let mut without_room = Vec::new();
         let mut fetched = 0;
         for (place, host) in self.hosts.iter().enumerate() {
-            let Some(node) = host.process.as_ref().and_then(|process| process.node()) else { continue };
+            let Some(node) = host.node() else { continue };
             let health = node.health();
             if health.problems.iter().any(|it| matches!(it, Problem::QuorumAwaitsState { .. })) {
                 leader = Some(place);
@@ -133,7 +127,7 @@ impl<A: Application> World<A> {
         if host.disk.database.device.disk_faults().is_unreadable {
             return None;
         }
-        let (_, _, rows) = host.process.as_ref()?.node()?.state_machine().stored()?.contents()?;
+        let (_, _, rows) = host.node()?.state_machine().stored()?.contents()?;
         Some(rows.iter().map(|(key, value)| to_u64(key.len() + value.len())).sum())
     }
 

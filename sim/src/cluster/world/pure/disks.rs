@@ -8,7 +8,6 @@ use rivven_cluster::raft::Snapshot;
 
 use super::World;
 use super::event::Event;
-use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{LogUsage, Rule};
 use crate::cluster::scenario::shape::Store;
@@ -211,8 +210,7 @@ impl<A: Application> World<A> {
 
     /// Checks the disk of a node that has started without room, now and at intervals, as a driver of `Node` must.
     pub(super) fn check_room(&mut self, node: u64, process: u64) {
-        let running = self.host(node).process.as_ref().and_then(Process::node);
-        if !running.is_some_and(Node::accepts_only_deletions) {
+        if !self.host(node).node().is_some_and(Node::accepts_only_deletions) {
             return;
         }
         let input = self.find_room(node);
@@ -228,7 +226,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
         let has_room = faults == DiskFaults::default() && host.disk.regains_room();
-        host.process.as_ref()?.node().filter(|_| has_room).map(Node::room_is_back)
+        host.node().filter(|_| has_room).map(Node::room_is_back)
     }
 
     /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.
@@ -239,7 +237,7 @@ impl<A: Application> World<A> {
         }
         for host in 1..=shape.nodes {
             let (id, state) = (self.roster.id(host), &mut self.hosts[super::place(host)]);
-            if state.process.as_ref().and_then(Process::node).is_none() || state.disk.is_busy() {
+            if state.node().is_none() || state.disk.is_busy() {
                 continue;
             }
             state.disk.finish_tidying();

@@ -13,7 +13,6 @@ use rivven_cluster::rng::Stream;
 
 use super::World;
 use super::event::Event;
-use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::node_id;
@@ -66,8 +65,7 @@ impl<A: Application> World<A> {
         let mut choices = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
         let victim = choices.between(1, self.scenario.shape.nodes + 1);
         let pause = choices.between(2, 20);
-        let is_deaf =
-            self.host(victim).process.as_ref().and_then(Process::node).is_some_and(|node| node.lacks_state());
+        let is_deaf = self.host(victim).node().is_some_and(|node| node.lacks_state());
         if is_deaf {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && self.host(victim).waiting.is_none() {
@@ -96,7 +94,7 @@ impl<A: Application> World<A> {
     }
 
     fn intake(&mut self, node: u64) -> Intake {
-        let Some(node) = self.host(node).process.as_ref().and_then(Process::node) else {
+        let Some(node) = self.host(node).node() else {
             return Intake::Open;
         };
         let is_ahead_of_log = node.indexes().is_some_and(|log| node.machine_status().applied > log.commit);
@@ -120,7 +118,7 @@ impl<A: Application> World<A> {
     /// Returns how many messages a node has rejected as invalid, and how many it has dropped because its disk does
     /// not answer.
     fn refused_and_stalled(&mut self, node: u64) -> (u64, u64) {
-        let stats = self.host(node).process.as_ref().and_then(Process::node).map(|node| node.status().stats);
+        let stats = self.host(node).node().map(|node| node.status().stats);
         stats.map_or((0, 0), |stats| (stats.refused.values().sum(), stats.stalled))
     }
 

@@ -1,15 +1,16 @@
 //! The hardware of a node in the pure world: its disk and clocks, which outlive its processes.
 
+use rivven_cluster::node::Node;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 
 use super::event::Event;
 use super::process::Process;
+use crate::cluster::app::Recorded;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
-use crate::cluster::world::disk::DatabaseImage;
-use crate::cluster::world::disk::NodeDisk;
+use crate::cluster::world::disk::{DatabaseImage, NodeDisk};
 use crate::cluster::world::names::Address;
 use crate::cluster::world::stored::Image;
 use crate::kit::runtime::clock::Skew;
@@ -100,6 +101,11 @@ impl<M: StateMachine> Host<M> {
             segments_per_snapshot: 0,
             old_database: DatabaseImage::default(),
         }
+    }
+
+    /// Returns the node, if a process of the present release runs.
+    pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
+        self.process.as_ref()?.node()
     }
 
     /// Returns the addresses at which the process wants to be connected to `peer`.

@@ -2,7 +2,6 @@
 
 use rivven_cluster::node::{Event, Message, Output, Reply};
 
-use super::process::Process;
 use super::{World, place};
 use crate::cluster::app::{Application, Executed, Ticket};
 use crate::cluster::checkers::Rule;
@@ -32,7 +31,7 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 impl<A: Application> World<A> {
     /// Draws the present state of a node into the report.
     pub(super) fn draw(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[place(node)].process.as_ref().and_then(Process::node) {
+        if let Some(machine) = self.hosts[place(node)].node() {
             self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(machine)));
         }
     }

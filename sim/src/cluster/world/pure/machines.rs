@@ -66,7 +66,7 @@ impl<A: Application> World<A> {
         let is_poisoned = self.present_faults().any(|window| window.fault == Fault::Poison);
         for (node, host) in (1..).zip(&self.hosts) {
             let fails = self.present_faults().any(|window| window.fault == Fault::FailingRestore { node });
-            if let Some(running) = host.process.as_ref().and_then(Process::node) {
+            if let Some(running) = host.node() {
                 running.state_machine().update(|condition| {
                     condition.is_poisoned = is_poisoned;
                     condition.fails_to_restore = fails;
@@ -132,7 +132,7 @@ impl<A: Application> World<A> {
 
     /// Passes the calls that a node has made to a state on disk to the checkers.
     pub(super) fn note_changes(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[super::place(node)].process.as_ref().and_then(Process::node) {
+        if let Some(machine) = self.hosts[super::place(node)].node() {
             self.checkers.changed(self.roster.id(node), machine);
         }
     }

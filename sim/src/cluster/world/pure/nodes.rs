@@ -185,8 +185,7 @@ impl<A: Application> World<A> {
         self.elections += 1;
         self.elected_at = self.now;
         let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
-            let process = host.process.as_ref()?;
-            Some((self.roster.id(holder), process.node()?.read_lease(host.clock.local(self.now))?))
+            Some((self.roster.id(holder), host.node()?.read_lease(host.clock.local(self.now))?))
         };
         let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
         self.checkers.elected(self.roster.id(node), term, &leases);

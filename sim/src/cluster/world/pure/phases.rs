@@ -5,6 +5,7 @@ use rivven_cluster::state_machine::StateMachine as _;
 use super::World;
 use super::client_state::Client;
 use super::event::Event;
+use super::host::Host;
 use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
@@ -66,7 +67,7 @@ impl<A: Application> World<A> {
         }
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
         let is_idle = is_idle && self.programs.is_none() && present.is_subset(&self.running().collect());
-        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let mut nodes = self.hosts.iter().filter_map(Host::node);
         let fetching = nodes.clone().filter(|node| node.lacks_state());
         self.checkers.fetched_bytes = fetching.filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_idle =
@@ -100,19 +101,11 @@ impl<A: Application> World<A> {
             .zip(&self.hosts)
             .filter(|(node, _)| present.contains(node));
         let states = nodes.filter_map(|(node, host)| {
-            let process = host.process.as_ref()?;
-            let machine = process.node()?;
-            Some((
-                node,
-                (
-                    process.indexes()?.applied,
-                    (
-                        machine.state_machine().snapshot(),
-                        Contents::of(machine.state_machine()),
-                        machine.cluster_state(),
-                    ),
-                ),
-            ))
+            let running = host.node()?;
+            let applied = running.indexes()?.applied;
+            let machine = running.state_machine();
+            let state = (machine.snapshot(), Contents::of(machine), running.cluster_state());
+            Some((node, (applied, state)))
         });
         self.checkers.compare_states(&states.collect());
     }

@@ -3,7 +3,6 @@
 use super::World;
 use super::aim::Aim;
 use super::event::Event;
-use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
@@ -61,7 +60,7 @@ impl<A: Application> World<A> {
             Fault::WrongProgram { node } => self.install_impostor(*node),
             Fault::Divergence { node } => {
                 let silent = self.app.silent_command(*node).filter(|_| self.scenario.shape.diverges_silently);
-                if let Some(machine) = self.host(*node).process.as_ref().and_then(Process::node) {
+                if let Some(machine) = self.host(*node).node() {
                     machine.state_machine().diverge(silent);
                     self.checkers.expect_divergence();
                 }
@@ -143,7 +142,7 @@ impl<A: Application> World<A> {
                 self.start(*node);
             }
             Fault::Divergence { node } => {
-                let machine = self.host(*node).process.as_ref().and_then(Process::node);
+                let machine = self.host(*node).node();
                 if machine.is_some_and(|machine| machine.state_machine().converge() > 0) {
                     self.effects.count(window.id, FaultKind::Divergence);
                     self.checkers.has_diverged(self.roster.id(*node));
@@ -196,7 +195,7 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the program of another application. Its log must name its own, or nothing could tell them apart.
     fn install_impostor(&mut self, node: u64) {
-        let machine = self.host(node).process.as_ref().and_then(Process::node);
+        let machine = self.host(node).node();
         if machine.is_some_and(|machine| machine.rules_in_force().is_some()) && self.app.impostor().is_some()
         {
             self.end_process(node, Cut::Killed);
