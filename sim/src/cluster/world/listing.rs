@@ -135,13 +135,10 @@ impl Listing {
 
     /// Adds the batches to what a start has found, with or without the last write.
     pub(super) fn complete(&self, resumed: Durable) -> Durable {
-        let mut logs = self.logs.clone();
-        if !has_extents(&resumed, &logs) {
-            for change in &self.last {
-                logs.note(change);
-            }
+        if has_extents(&resumed, &self.logs) {
+            return with_listed(resumed, &self.logs);
         }
-        with_listed(resumed, &logs)
+        with_listed(resumed, &self.latest())
     }
 }
 

@@ -4,7 +4,6 @@
 //! they cannot reach the network without quinn, nor the node without its task.
 #![expect(clippy::disallowed_types, reason = "quinn's runtime trait names the system's types")]
 
-use core::fmt;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use std::io;
@@ -78,6 +77,7 @@ impl Drop for Blocked {
 }
 
 /// The runtime of quinn, with every task wrapped by [`Turnstile::guard`].
+#[derive(Debug)]
 pub(crate) struct PausableRuntime(pub(crate) Turnstile);
 
 impl Runtime for PausableRuntime {
@@ -95,11 +95,5 @@ impl Runtime for PausableRuntime {
 
     fn now(&self) -> Instant {
         TokioRuntime.now()
-    }
-}
-
-impl fmt::Debug for PausableRuntime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PausableRuntime")
     }
 }

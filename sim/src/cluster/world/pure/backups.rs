@@ -15,9 +15,8 @@ use crate::cluster::app::recorded::Recorded;
 use crate::cluster::checkers::{Restored, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::disk::DatabaseDisk;
-
-const SEGMENT_BYTES: u64 = 32 * 1024;
 
 impl<A: Application> World<A> {
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {

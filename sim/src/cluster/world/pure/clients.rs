@@ -20,13 +20,6 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
-impl<M> Client<M> {
-    /// Checks that no request waits for an answer.
-    pub(super) fn is_idle(&self) -> bool {
-        self.worker.is_idle()
-    }
-}
-
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, number: u64) {
         let count = self.scenario.shape.nodes;

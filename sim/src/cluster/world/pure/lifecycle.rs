@@ -299,7 +299,7 @@ impl<A: Application> World<A> {
 
     /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
     fn disconnect(&mut self, node: u64, ended: &Process<A::Machine>) {
-        for attempt in ended.callers() {
+        for &attempt in ended.requests.values() {
             self.connection_breaks_soon(attempt);
         }
         self.clear_links(node);

@@ -31,9 +31,7 @@ impl<A: Application> World<A> {
         match fault {
             Fault::Recovery { node } if self.is_member(*node) => {
                 self.asked.insert(place);
-                for other in (1..=self.scenario.shape.nodes).filter(|other| other != node) {
-                    self.lose(other);
-                }
+                self.lose_all_but(*node);
             }
             Fault::Restore { node } if self.is_member(*node) => {
                 let is_in_order = self.choices.choose(Draw::Fault, self.scenario.faults[place].id, 2) == 1;
@@ -87,9 +85,7 @@ impl<A: Application> World<A> {
             }
             Fault::Restore { node } => {
                 let Some(copy) = self.backups.remove(&place) else { return };
-                for other in (1..=self.scenario.shape.nodes).filter(|other| other != node) {
-                    self.lose(other);
-                }
+                self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
                 let (wall, binary) = (self.wall(), (&self.app, self.installed_release(*node)));
                 let held =
@@ -163,16 +159,18 @@ impl<A: Application> World<A> {
         self.members_of(node).is_some_and(|members| members.contains(node_id(node)))
     }
 
-    /// Stops a node that the cluster goes on without. Nodes that join the survivor later have not arrived yet and are spared.
-    fn lose(&mut self, node: u64) {
-        if self.scenario.shape.succeeds(node) {
-            return;
+    /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
+    fn lose_all_but(&mut self, survivor: u64) {
+        for node in 1..=self.scenario.shape.nodes {
+            if node == survivor || self.scenario.shape.succeeds(node) {
+                continue;
+            }
+            self.end_process(node, Cut::Killed);
+            self.roster.retire(node);
+            let host = self.host(node);
+            host.is_paused = false;
+            host.waiting = None;
         }
-        self.end_process(node, Cut::Killed);
-        self.roster.retire(node);
-        let host = self.host(node);
-        host.is_paused = false;
-        host.waiting = None;
     }
 
     pub(super) fn start_soon(&mut self, node: u64) {

@@ -3,7 +3,6 @@
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::World;
-use super::client_state::Client;
 use super::event::Event;
 use super::host::Host;
 use super::process::Process;
@@ -52,7 +51,7 @@ impl<A: Application> World<A> {
         if now < shape.work_until {
             return self.queue.push(shape.work_until * MILLISECOND, Event::Check);
         }
-        let is_idle = self.clients.iter().all(Client::is_idle);
+        let is_idle = self.clients.iter().all(|client| client.worker.is_idle());
         if self.has_settled(is_idle) {
             self.finish();
         } else {

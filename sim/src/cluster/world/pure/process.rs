@@ -346,11 +346,6 @@ impl<M: StateMachine> Process<M> {
         interface.node_mut().execute(|| further.next().is_some())
     }
 
-    /// Returns all clients that wait for a reply.
-    pub(super) fn callers(&self) -> impl Iterator<Item = Attempt> {
-        self.requests.values().copied()
-    }
-
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
     pub(super) fn take_tape(&mut self, new: impl FnOnce() -> Ring) -> Option<Tape> {

@@ -146,11 +146,6 @@ impl<A: Application> World<A> {
         for answer in process.claims.of_reply(id, &reply) {
             self.checkers.told(key, answer);
         }
-        self.answer(attempt, reply);
-    }
-
-    /// Sends a reply to the client that waits for it.
-    pub(super) fn answer(&mut self, attempt: Attempt, reply: Reply) {
         self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.request_id()));
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });

@@ -200,8 +200,7 @@ impl Run {
     }
 
     fn switch_faults(&mut self, sim: &mut Sim<'_>) {
-        while self.switches.last().is_some_and(|switch| switch.at <= self.now) {
-            let Some(Switch { place, change, .. }) = self.switches.pop() else { return };
+        while let Some(Switch { place, change, .. }) = self.switches.pop_if(|switch| switch.at <= self.now) {
             let window = self.scenario.faults[place].clone();
             if change == Change::Copies {
                 if let Some(node) = window.fault.target() {
@@ -218,10 +217,7 @@ impl Run {
         self.continue_operation(sim);
         self.help_to_form(sim);
         self.change_versions(sim);
-        let due: Vec<u64> =
-            self.returning.iter().filter(|(_, at)| **at <= self.now).map(|(node, _)| *node).collect();
-        for node in due {
-            self.returning.remove(&node);
+        for (node, _) in self.returning.extract_if(.., |_, at| *at <= self.now) {
             sim.bounce(host_name(node));
         }
     }
@@ -334,7 +330,6 @@ impl Run {
             .map(|(node, (place, _))| (*node, *place))
             .collect();
         for (node, place) in due {
-            self.pending_crash.remove(&node);
             let fault = self.scenario.faults[place].fault.clone();
             if let InterruptedWrite::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
                 self.count_effect(node, fault.kind());
