@@ -9,6 +9,7 @@ use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(crate) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
 use crate::kit::runtime::clock::Skew;
+use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// A clock that faults can set ahead or make drift. All processes of a host share its skew.
 #[derive(Clone)]
@@ -39,7 +40,16 @@ impl Clock for SkewedClock {
     }
 
     fn wall(&self) -> WallSeconds {
-        let seconds = WALL + self.now().as_nanos() / 1_000_000_000;
-        WallSeconds(saturating_u32(seconds))
+        wall_at(self.now().as_nanos())
     }
+}
+
+/// Returns the simulated time in milliseconds.
+pub(crate) fn sim_millis() -> u64 {
+    sim_nanos() / MILLISECOND
+}
+
+/// Returns what a correct wall clock shows at a time in nanoseconds.
+pub(crate) fn wall_at(now: u64) -> WallSeconds {
+    WallSeconds(saturating_u32(WALL + now / SECOND))
 }

@@ -12,7 +12,7 @@ use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::sleep;
 
-use super::clock::{SimWall, sim_nanos};
+use super::clock::{SimWall, sim_millis};
 use super::faults::NodeFaults;
 use super::pause::{PausableRuntime, Turnstile};
 use crate::cluster::scenario::shape::SLOW_LOOKUP;
@@ -89,11 +89,6 @@ impl NetworkState {
     }
 }
 
-/// Returns the time in milliseconds.
-fn now() -> u64 {
-    sim_nanos() / 1_000_000
-}
-
 /// Resolves the names of simulated hosts.
 struct SimResolver(NetworkState);
 
@@ -108,7 +103,8 @@ impl Resolver for SimResolver {
         }
         let mut addresses = vec![SocketAddr::new((self.0.lookup)(named.node), name.port())];
         if names.are_stale {
-            let is_outdated = lock(&self.0.outdated).get(&named.node).is_some_and(|until| now() < *until);
+            let is_outdated =
+                lock(&self.0.outdated).get(&named.node).is_some_and(|until| sim_millis() < *until);
             let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
             addresses.insert(0, SocketAddr::new(earlier.into(), name.port()));
             addresses.truncate(if is_outdated { 1 } else { 2 });

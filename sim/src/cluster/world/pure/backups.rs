@@ -17,6 +17,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::disk::DatabaseDisk;
+use crate::cluster::world::hosts::clock::wall_at;
 
 impl<A: Application> World<A> {
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
@@ -34,7 +35,7 @@ impl<A: Application> World<A> {
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
         let mut disk = DatabaseDisk::default();
         let mut machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
-        let backup = Backup::open(file, owner)?.at(self.wall()).for_machine(&mut machine)?;
+        let backup = Backup::open(file, owner)?.at(wall_at(self.now)).for_machine(&mut machine)?;
         let last = backup.restore_to(&folder.attach(), open)?.last;
         drop(machine);
         let machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);

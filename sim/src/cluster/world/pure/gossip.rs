@@ -16,7 +16,7 @@ use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fate, FaultKind, Host};
-pub(super) use crate::kit::quic::clock::WALL;
+use crate::kit::quic::clock::WALL;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND, SECOND};
 use crate::kit::trace::Record;
 use crate::reachable;

@@ -4,17 +4,16 @@ use core::time::Duration;
 
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::node::Input;
-use rivven_cluster::primitives::{saturating_u32, to_usize};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::Membership;
-use rivven_cluster::time::WallSeconds;
 
 use super::World;
 use super::event::Event;
-use super::gossip::WALL;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
+use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::{node_id, owner};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -74,7 +73,7 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Recovery { node } if self.asked.contains(&place) => {
                 self.end_process(*node, Cut::Killed);
-                let (wall, release) = (self.wall(), self.installed_release(*node));
+                let (wall, release) = (wall_at(self.now), self.installed_release(*node));
                 if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
@@ -87,7 +86,7 @@ impl<A: Application> World<A> {
                 let Some(copy) = self.backups.remove(&place) else { return };
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
-                let (wall, binary) = (self.wall(), (&self.app, self.installed_release(*node)));
+                let (wall, binary) = (wall_at(self.now), (&self.app, self.installed_release(*node)));
                 let held =
                     self.hosts[super::place(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
                 self.continue_alone(*node, window, held);
@@ -144,11 +143,6 @@ impl<A: Application> World<A> {
 
     fn installed_release(&self, node: u64) -> u16 {
         self.roster.release(node, self.now / MILLISECOND)
-    }
-
-    pub(super) fn wall(&self) -> WallSeconds {
-        let seconds = WALL + self.now / (1000 * MILLISECOND);
-        WallSeconds(saturating_u32(seconds))
     }
 
     fn members_of(&self, node: u64) -> Option<&Membership> {

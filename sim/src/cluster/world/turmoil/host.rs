@@ -27,7 +27,7 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::embedder::Embedder;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
-use crate::cluster::world::hosts::clock::sim_nanos;
+use crate::cluster::world::hosts::clock::sim_millis;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::Probe;
 use crate::cluster::world::hosts::site::PORT;
@@ -55,7 +55,7 @@ pub(super) async fn run_node(
     installation: Installation,
 ) -> Result<(), Box<dyn Error>> {
     let hardware = &installation.hardware;
-    let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_nanos() / 1_000_000);
+    let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_millis());
     tokio::time::sleep(Duration::from_millis(arrives)).await;
     let mut pauses = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
@@ -87,7 +87,7 @@ pub(super) async fn run_node(
 /// Returns the configuration with which a node starts at this time.
 fn config_of(shared: &Shared, host: u64) -> Config {
     let (roster, names) = (lock(&shared.roster), *lock(&shared.site.wires.names));
-    let features = roster.features(host, sim_nanos() / 1_000_000);
+    let features = roster.features(host, sim_millis());
     lock(&shared.site.checkers).understands(roster.id(host), features);
     let mut config =
         roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
@@ -119,7 +119,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     if shared.site.shape.has_noisy_neighbor {
         builder.limits = super::neighbor::LIMITS;
     }
-    let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
+    let release = lock(&shared.roster).release(host, sim_millis());
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Witness::new(id, shared.clone()));
@@ -239,7 +239,7 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
             // The supervisor restarts the node until it starts with the later version.
             StartError::Outdated(_) => checkers.outdated(roster.id(host)),
             StartError::OtherRules(_) => {
-                checkers.lacks_rules(roster.id(host), roster.went_back(host, sim_nanos() / 1_000_000), &text)
+                checkers.lacks_rules(roster.id(host), roster.went_back(host, sim_millis()), &text)
             }
             StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
             _ => return Exit::Refused(text),

@@ -1,8 +1,7 @@
 //! Operator actions on the whole cluster in the turmoil world, which affect hosts and disks.
 
 use rivven_cluster::driver::backup::BackupError;
-use rivven_cluster::primitives::{lock, saturating_u32, to_usize};
-use rivven_cluster::time::WallSeconds;
+use rivven_cluster::primitives::{lock, to_usize};
 use turmoil::Sim;
 
 use super::run::Run;
@@ -10,7 +9,7 @@ use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::cluster::world::hosts::clock::WALL;
+use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 
@@ -58,13 +57,14 @@ impl Run {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
+        let wall = wall_at(self.now * 1_000_000);
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
                     return lock(&self.shared.site.checkers).forgive(Exemption::SurvivorLacksState);
                 }
-                let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
+                let held = lock(&self.hardware(*node).disk).recover(&owner(*node), wall);
                 self.continue_alone(*node, window, held);
             }
             Fault::Restore { node } => {
@@ -75,7 +75,7 @@ impl Run {
                     self.binary(*node),
                     &owner(*node),
                     &copy,
-                    self.wall(),
+                    wall,
                 );
                 self.continue_alone(*node, window, held);
             }
@@ -127,10 +127,6 @@ impl Run {
     /// Returns the application, and the release that is installed on a host.
     fn binary(&self, host: u64) -> (&DefaultApp, u16) {
         (&self.shared.app, lock(&self.shared.roster).release(host, self.now))
-    }
-
-    fn wall(&self) -> WallSeconds {
-        WallSeconds(saturating_u32(WALL + self.now / 1000))
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.

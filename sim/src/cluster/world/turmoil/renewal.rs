@@ -12,7 +12,7 @@ use rivven_cluster::time::WALL_ORIGIN_UNIX;
 use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::world::hosts::clock::{WALL, sim_nanos};
+use crate::cluster::world::hosts::clock::{WALL, sim_millis};
 use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
@@ -47,7 +47,7 @@ impl Renewals {
 
     /// Returns the credentials that a node or client gets now.
     pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
-        let (holder, now) = (holder.into(), now());
+        let (holder, now) = (holder.into(), sim_millis());
         let of = |issuer| match self.expiry(holder, now) {
             None => credentials(holder, issuer),
             Some(expiry) => {
@@ -74,20 +74,16 @@ impl Renewals {
     pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
         let late = seed.stream("new certificates", 0).below(LATE_MAX);
         loop {
-            let regular = self.period.map(|period| (now() / period + 1) * period);
+            let regular = self.period.map(|period| (sim_millis() / period + 1) * period);
             let times =
                 self.steps.into_iter().flatten().chain(self.lapse.into_iter().flatten()).chain(regular);
-            let Some(next) = times.filter(|at| *at > now()).min() else {
+            let Some(next) = times.filter(|at| *at > sim_millis()).min() else {
                 return core::future::pending().await;
             };
-            tokio::time::sleep(Duration::from_millis(next + late - now())).await;
-            if self.expiry(holder, now()).is_none_or(|expiry| expiry > now()) {
+            tokio::time::sleep(Duration::from_millis(next + late - sim_millis())).await;
+            if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");
             }
         }
     }
-}
-
-fn now() -> u64 {
-    sim_nanos() / 1_000_000
 }
