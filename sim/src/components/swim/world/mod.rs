@@ -42,10 +42,10 @@ const WALL: u32 = 200_000_000;
 
 /// An event at a member.
 enum MemberEvent {
-    Input { member: usize, input: Box<Input> },
-    Datagram { member: usize, from: NodeId, via: SocketAddr, bytes: Vec<u8> },
-    Asked { member: usize, asker: usize, call: CallId, input: Box<Input> },
-    Resume { member: usize },
+    Input(Box<Input>),
+    Datagram { from: NodeId, via: SocketAddr, bytes: Vec<u8> },
+    Asked { asker: usize, call: CallId, input: Box<Input> },
+    Resume,
 }
 
 /// Slot of a member, which remains when the member crashes.
@@ -93,7 +93,8 @@ pub struct World {
     tenants: Vec<usize>,
     /// Slots of the cloned machines.
     clones: Vec<usize>,
-    queue: Queue<MemberEvent>,
+    /// Future events, each with the slot of its member.
+    queue: Queue<(usize, MemberEvent)>,
     timers: Timers,
     network: Stream,
     seed: Seed,
@@ -329,7 +330,7 @@ impl World {
 
     /// Passes an input to a member.
     pub fn tell(&mut self, member: usize, input: Input) {
-        self.push(self.now, MemberEvent::Input { member, input: Box::new(input) });
+        self.push(self.now, member, MemberEvent::Input(Box::new(input)));
     }
 
     /// Pauses a member for a while.
@@ -343,7 +344,7 @@ impl World {
         let until = self.now + time;
         self.slots[member].paused_until = Some(until);
         self.slots[member].appetite = datagrams;
-        self.push(until, MemberEvent::Resume { member });
+        self.push(until, member, MemberEvent::Resume);
     }
 
     /// Puts a member on one side of a partition.
@@ -372,8 +373,8 @@ impl World {
             self.events += 1;
             if let Some((_, member)) = timer {
                 self.wake(member);
-            } else if let Some((_, happening)) = self.queue.pop() {
-                self.play(happening);
+            } else if let Some((_, (member, happening))) = self.queue.pop() {
+                self.play(member, happening);
             }
         }
         self.now = end;
@@ -403,8 +404,8 @@ impl World {
         }
     }
 
-    fn push(&mut self, at: Instant, happening: MemberEvent) {
-        self.queue.push(at.as_nanos(), happening);
+    fn push(&mut self, at: Instant, member: usize, happening: MemberEvent) {
+        self.queue.push(at.as_nanos(), (member, happening));
     }
 
     /// Handles the due timer of a member. A paused member does not notice it.
@@ -423,13 +424,7 @@ impl World {
         self.settle(member);
     }
 
-    fn play(&mut self, happening: MemberEvent) {
-        let member = match &happening {
-            MemberEvent::Input { member, .. }
-            | MemberEvent::Datagram { member, .. }
-            | MemberEvent::Asked { member, .. }
-            | MemberEvent::Resume { member } => *member,
-        };
+    fn play(&mut self, member: usize, happening: MemberEvent) {
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
             if self.now < until {
@@ -439,7 +434,7 @@ impl World {
                 return;
             }
             self.resume(member);
-        } else if matches!(happening, MemberEvent::Resume { .. }) {
+        } else if matches!(happening, MemberEvent::Resume) {
             self.resume(member);
         } else if !slot.socket.is_empty() {
             slot.socket.push_back(happening);
@@ -463,7 +458,7 @@ impl World {
             self.handle(member, happening);
         }
         if !self.slots[member].socket.is_empty() {
-            self.push(self.now + Duration::from_millis(20), MemberEvent::Resume { member });
+            self.push(self.now + Duration::from_millis(20), member, MemberEvent::Resume);
         }
         if let Some(swim) = &mut self.slots[member].swim {
             swim.handle_timeout(self.now);
@@ -480,11 +475,11 @@ impl World {
             return;
         };
         match happening {
-            MemberEvent::Input { input, .. } => swim.handle(now, *input),
-            MemberEvent::Datagram { from, via, bytes, .. } => {
+            MemberEvent::Input(input) => swim.handle(now, *input),
+            MemberEvent::Datagram { from, via, bytes } => {
                 swim.handle(now, Input::Datagram { from, via, bytes });
             }
-            MemberEvent::Asked { asker, call, mut input, .. } => {
+            MemberEvent::Asked { asker, call, mut input } => {
                 let own = CallId(slot.next_call);
                 slot.next_call += 1;
                 slot.asked.insert(own, (asker, call));
@@ -493,7 +488,7 @@ impl World {
                 }
                 swim.handle(now, *input);
             }
-            MemberEvent::Resume { .. } => {}
+            MemberEvent::Resume => {}
         }
     }
 
@@ -520,13 +515,12 @@ impl World {
             Output::Datagram { to, bytes } => self.send(member, to, bytes),
             Output::Ask { call, to, question } => {
                 let from = self.slots[member].id;
-                let input = Input::Asked { call, from, question };
+                let input = Box::new(Input::Asked { call, from, question });
                 match self.path(member, to) {
                     Some(other) if self.slots[other].id == from => self.find_twin(member, call, to),
                     Some(other) => {
                         let at = self.now + self.latency() * 2;
-                        let input = Box::new(input);
-                        self.push(at, MemberEvent::Asked { member: other, asker: member, call, input });
+                        self.push(at, other, MemberEvent::Asked { asker: member, call, input });
                     }
                     None => self.unanswered(member, call),
                 }
@@ -536,7 +530,7 @@ impl World {
                 let input = Input::Answered { call, from: self.slots[member].id, answer };
                 if self.sides[member] == self.sides[asker] {
                     let at = self.now + self.latency() * 2;
-                    self.push(at, MemberEvent::Input { member: asker, input: Box::new(input) });
+                    self.push(at, asker, MemberEvent::Input(Box::new(input)));
                 } else {
                     self.unanswered(asker, call);
                 }
@@ -546,15 +540,14 @@ impl World {
                 let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
                 let at = self.now + self.latency();
                 let input = Box::new(Input::Resolved { name, addresses });
-                self.push(at, MemberEvent::Input { member, input });
+                self.push(at, member, MemberEvent::Input(input));
             }
             Output::Event(event) => {
                 self.mix(to_u64(member) << 8 ^ 0xee);
                 if NARRATES.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
                 }
-                let keeps = self.keeps;
-                if keeps(&event) {
+                if (self.keeps)(&event) {
                     self.told.push(ReportedEvent { at: self.now, member, event });
                 }
             }
@@ -563,7 +556,7 @@ impl World {
 
     fn unanswered(&mut self, asker: usize, call: CallId) {
         let at = self.now + self.setting.timing.period;
-        self.push(at, MemberEvent::Input { member: asker, input: Box::new(Input::Unanswered { call }) });
+        self.push(at, asker, MemberEvent::Input(Box::new(Input::Unanswered { call })));
     }
 
     /// Returns the slot that is reached at an address, if there is a path.
@@ -572,7 +565,7 @@ impl World {
         (self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other))).then_some(other)
     }
 
-    fn send(&mut self, member: usize, to: Target, bytes: Vec<u8>) {
+    fn send(&mut self, member: usize, to: Target, mut bytes: Vec<u8>) {
         self.datagrams += 1;
         self.mix(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
         let other = self.path(member, to);
@@ -594,7 +587,6 @@ impl World {
             }
             return;
         }
-        let mut bytes = bytes;
         if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
             // A malicious member can corrupt only its own messages, because of its certificate.
             let at = below(&mut self.network, bytes.len());
@@ -604,7 +596,7 @@ impl World {
             }
         }
         let via = self.slots[member].address;
-        self.push(self.now + latency, MemberEvent::Datagram { member: other, from, via, bytes });
+        self.push(self.now + latency, other, MemberEvent::Datagram { from, via, bytes });
     }
 
     fn latency(&mut self) -> Duration {

@@ -60,6 +60,6 @@ impl World {
         }
         let at = self.now + self.latency() * 2;
         let input = Box::new(Input::Answered { call, from: own, answer: Answer::Pong });
-        self.push(at, MemberEvent::Input { member, input });
+        self.push(at, member, MemberEvent::Input(input));
     }
 }
