@@ -92,9 +92,7 @@ fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
     }
     world.run_for(seconds(20));
     assert!(world.running().all(|(_, swim)| swim.size() == 70));
-    for member in 0..140 {
-        world.set_side(member, 0);
-    }
+    world.reunite();
     assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
 }
 
@@ -152,7 +150,7 @@ fn members_that_swap_addresses_keep_their_identities() {
         };
         let is_done = |world: &World| is_whole(world) && is_known(world, 4) && is_known(world, 7);
         assert!(world.run_until_done(STEP, seconds(20), is_done).is_some(), "seed {seed}");
-        assert_eq!(deaths(&world), 0, "seed {seed}");
+        assert_eq!(world.deaths(..).count(), 0, "seed {seed}");
     }
 }
 
@@ -174,9 +172,7 @@ fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
         world.ingress_loss_ppm.insert(member, 800_000);
     }
     world.run_for(seconds(120));
-    let healthy_dead =
-        world.told.iter().filter(|told| matches!(told.event, Event::Dead(id) if id.value() > 2)).count();
-    assert_eq!(healthy_dead, 0);
+    assert_eq!(world.deaths(2..).count(), 0);
 }
 
 #[test]
@@ -191,10 +187,6 @@ fn dead_members_are_distinguished_from_members_that_left() {
     }
 }
 
-fn deaths(world: &World) -> usize {
-    world.told.iter().filter(|told| matches!(told.event, Event::Dead(_))).count()
-}
-
 #[test]
 fn one_way_link_causes_no_false_deaths() {
     let mut world = checked(Setting::new(10, 6));
@@ -202,7 +194,7 @@ fn one_way_link_causes_no_false_deaths() {
         world.cut(0, other);
     }
     world.run_for(seconds(120));
-    assert_eq!(deaths(&world), 0);
+    assert_eq!(world.deaths(..).count(), 0);
     assert!(world.told.iter().any(|told| matches!(told.event, Event::LinkDegraded(_))), "but it is said");
 }
 
@@ -217,12 +209,10 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
         world.run_for(seconds(cut));
         let told = |world: &World| world.told.iter().any(|told| told.event == Event::ZoneUnreachable(2));
         assert!(told(&world));
-        for member in 0..30 {
-            world.set_side(member, 0);
-        }
+        world.reunite();
         world.told.clear();
         assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
-        assert_eq!(deaths(&world), 0, "cut off for {cut} s, seed {seed}");
+        assert_eq!(world.deaths(..).count(), 0, "cut off for {cut} s, seed {seed}");
     }
 }
 
@@ -238,7 +228,7 @@ fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
         world.run_for(Duration::from_millis(1500));
     }
     assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
-    assert_eq!(deaths(&world), 0, "each was back before its time was up");
+    assert_eq!(world.deaths(..).count(), 0, "each was back before its time was up");
 }
 
 #[test]
@@ -263,8 +253,7 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
         world.ingress_loss_ppm.clear();
         world.run_for(seconds(20));
     }
-    let others =
-        world.told.iter().filter(|told| matches!(told.event, Event::Dead(id) if id.value() != 8)).count();
+    let others = world.deaths(..7).chain(world.deaths(8..)).count();
     assert_eq!(others, 0, "it accuses others, and they object");
     assert!(world.run_until_done(STEP, seconds(10), is_whole).is_some());
 }
@@ -275,7 +264,7 @@ fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
     assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "tables are compared on streams");
     world.told.clear();
     world.run_for(seconds(120));
-    assert_eq!(deaths(&world), 0);
+    assert_eq!(world.deaths(..).count(), 0);
     let size = world.join();
     assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "member {size} is let in");
 }

@@ -21,7 +21,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
-use super::theory::is_whole;
+use super::theory::{is_whole, is_whole_without_suspects};
 use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
@@ -185,21 +185,14 @@ fn part(seed: u64, trace: &mut u64) -> Option<String> {
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
-    for slot in 0..members / 2 {
-        world.set_side(slot, 1);
-    }
+    world.split(members / 2);
     if is_long {
         world.run_for(Duration::from_millis(draws.between(70_000, 100_000)));
     }
     world.keeps = is_death;
     world.run_for(Duration::from_millis(draws.between(4000, 34_000)));
-    for slot in 0..members / 2 {
-        world.set_side(slot, 0);
-    }
-    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, |world| {
-        is_whole(world)
-            && world.running().all(|(_, swim)| swim.members().all(|seen| seen.state == State::Alive))
-    });
+    world.reunite();
+    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, is_whole_without_suspects);
     *trace = world.trace();
     let dead = world.told.first();
     let dead = dead.map(|told| format!("{:?} at {:?}", told.event, told.at));
@@ -220,11 +213,7 @@ fn happen(world: &mut World, draws: &mut Stream) {
                 world.set_side(other, u8::from(draws.chance(1, 3)));
             }
         }
-        5 | 6 => {
-            for other in 0..slots {
-                world.set_side(other, 0);
-            }
-        }
+        5 | 6 => world.reunite(),
         7 if slots < 16 => {
             world.join();
         }
@@ -254,9 +243,7 @@ fn happen(world: &mut World, draws: &mut Stream) {
 fn make_peace(world: &mut World) {
     world.set_loss_ppm(0);
     world.forges_ppm = 0;
-    for slot in 0..world.slots() {
-        world.set_side(slot, 0);
-    }
+    world.reunite();
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slots() {
         let is_over = world.swim(slot).is_some_and(|swim| {

@@ -12,7 +12,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
 use super::theory::{is_whole, mass_failure_limit, suspicion_longest};
-use super::world::{Setting, World, address_of, id_of, is_death, slot_of};
+use super::world::{Setting, World, address_of, id_of, is_death};
 
 const STEP: Duration = Duration::from_millis(250);
 /// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
@@ -79,8 +79,7 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     let took =
         world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
     *trace = world.trace();
-    let wrong =
-        world.told.iter().find(|told| matches!(told.event, Event::Dead(id) if slot_of(id) < survivors));
+    let wrong = world.deaths(..survivors).next();
     let late =
         || format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}");
     wrong.map(|told| format!("{told:?}, but that member runs")).or_else(|| took.is_none().then(late))
@@ -99,9 +98,7 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     world.run_for(Duration::from_millis(draws.between(2000, 4000)));
     let longest = suspicion_longest(members);
     let lasts = longest * u32::try_from(draws.between(10, 90)).expect("a percentage") / 100;
-    for slot in 0..few {
-        world.set_side(slot, 1);
-    }
+    world.split(few);
     world.run_for(lasts);
     let failed: u64 =
         (0..few).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
@@ -109,12 +106,10 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     if lasts < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
         return Some(format!("{suspected} suspects after {failed} failed probes in {lasts:?}"));
     }
-    for slot in 0..few {
-        world.set_side(slot, 0);
-    }
+    world.reunite();
     world.run_for(longest);
     *trace = world.trace();
-    let wrong = world.told.iter().find(|told| matches!(told.event, Event::Dead(id) if slot_of(id) >= few));
+    let wrong = world.deaths(few..).next();
     let wrong = wrong.map(|told| format!("{told:?} after {few} of {members} were cut off for {lasts:?}"));
     wrong
         .or_else(|| (!is_whole(&world)).then(|| format!("no agreement {longest:?} after a cut of {lasts:?}")))

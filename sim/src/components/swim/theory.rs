@@ -17,9 +17,9 @@ use core::time::Duration;
 
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::sorted_map::SortedMap;
-use rivven_cluster::swim::{Caution, Event, Input, State, Swim};
+use rivven_cluster::swim::{Caution, Input, State, Stats};
 
-use super::world::{ReportedEvent, Setting, World, id_of, is_death, slot_of};
+use super::world::{Setting, World, id_of, is_death};
 
 /// One measured quantity.
 #[derive(Clone, Debug)]
@@ -52,6 +52,10 @@ impl Gate {
             holds: measured.is_some_and(|value| value <= most),
         }
     }
+
+    fn within(name: &str, seconds: f64, took: Option<Duration>) -> Gate {
+        Gate::below(name, seconds, "s", took.map(|took| took.as_secs_f64()))
+    }
 }
 
 const TICK: Duration = Duration::from_millis(50);
@@ -63,6 +67,11 @@ fn float(n: u64) -> f64 {
 
 fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / float(to_u64(values.len()))
+}
+
+/// Returns the sum of a counter over the running members.
+fn total(world: &World, counter: fn(&Stats) -> u64) -> u64 {
+    world.running().map(|(_, swim)| counter(swim.stats())).sum()
 }
 
 /// Returns the value below which the given share of the values lies.
@@ -93,6 +102,11 @@ pub fn is_whole(world: &World) -> bool {
     let mut hashes = world.running().map(|(_, swim)| (swim.size(), swim.membership_hash()));
     let Some(first) = hashes.next() else { return true };
     first.0 == running && hashes.all(|hash| hash == first)
+}
+
+/// Checks that the cluster is whole, and that the tables hold only members that are alive.
+pub(super) fn is_whole_without_suspects(world: &World) -> bool {
+    is_whole(world) && world.running().all(|(_, swim)| swim.members().all(|seen| seen.state == State::Alive))
 }
 
 /// Checks that no running member considers `member` alive or suspect.
@@ -188,7 +202,7 @@ pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
     let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivors);
     let took = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
     let name = format!("crash of {} members known to all {survivors} survivors", members - survivors);
-    Gate::below(&name, float(limit.as_secs()), "s", took.map(|took| took.as_secs_f64()))
+    Gate::within(&name, float(limit.as_secs()), took)
 }
 
 /// Measures the time until all members know a new description of one member.
@@ -234,13 +248,9 @@ fn rumor_rounds(members: usize) -> f64 {
 pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    for member in 0..members / 2 {
-        world.set_side(member, 1);
-    }
+    world.split(members / 2);
     world.run_for(Duration::from_secs(cut));
-    for member in 0..members / 2 {
-        world.set_side(member, 0);
-    }
+    world.reunite();
     world.keeps = is_death;
     let held_dead = world.running().next().map_or(0, |(_, swim)| members - swim.size());
     let sent = world.datagrams;
@@ -251,11 +261,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     } else {
         30
     };
-    let all_live = |world: &World| {
-        let is_alive = |swim: &Swim| swim.members().all(|seen| seen.state == State::Alive);
-        is_whole(world) && world.running().all(|(_, swim)| is_alive(swim))
-    };
-    let took = world.run_until_done(TICK, Duration::from_secs(2 * most), all_live);
+    let took = world.run_until_done(TICK, Duration::from_secs(2 * most), is_whole_without_suspects);
     world.run_for(Duration::from_secs(5));
     let deaths = world.told.len();
     let name = format!(
@@ -263,7 +269,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
         world.datagrams - sent
     );
     vec![
-        Gate::below(&name, float(most), "s", took.map(|took| took.as_secs_f64())),
+        Gate::within(&name, float(most), took),
         Gate::below(
             &format!("healthy members declared dead in the merge after {cut} s"),
             0.0,
@@ -284,8 +290,8 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
     let whole = world.run_until_done(TICK, Duration::from_secs(60), is_whole);
     let most = if members <= 1000 { 3.0 } else { 10.0 };
     vec![
-        Gate::below("a newcomer knows all", most, "s", knows.map(|took| took.as_secs_f64())),
-        Gate::below("and is known to all", most, "s", knows.zip(whole).map(|(a, b)| (a + b).as_secs_f64())),
+        Gate::within("a newcomer knows all", most, knows),
+        Gate::within("and is known to all", most, knows.zip(whole).map(|(a, b)| a + b)),
     ]
 }
 
@@ -296,7 +302,7 @@ pub fn false_deaths(members: usize, loss_percent: u64, hours: u64, seed: u64) ->
     let mut world = World::new(setting);
     let seconds = hours * 3600 / to_u64(members);
     world.run_for(Duration::from_secs(seconds));
-    let dead: u64 = world.running().map(|(_, swim)| swim.stats().declared_dead).sum();
+    let dead = total(&world, |stats| stats.declared_dead);
     let most = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {hours} h");
     Gate::below(&name, most, "", Some(float(dead) / float(hours)))
@@ -310,15 +316,12 @@ pub fn false_suspicions(loss_percent: u64, failures: u64, seed: u64) -> Gate {
     let p = float(loss_percent) / 100.0;
     let theory = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
     let mut world = World::new(setting);
-    let failed = |world: &World| -> u64 { world.running().map(|(_, swim)| swim.stats().probes_failed).sum() };
     // Runs until there are enough failures for a small error of the mean.
-    while failed(&world) < failures {
+    while total(&world, |stats| stats.probes_failed) < failures {
         world.run_for(Duration::from_secs(10));
     }
-    let sum = |count: fn(&rivven_cluster::swim::Stats) -> u64| -> u64 {
-        world.running().map(|(_, swim)| count(swim.stats())).sum()
-    };
-    let measured = float(sum(|stats| stats.probes_failed)) / float(sum(|stats| stats.probes));
+    let failed = total(&world, |stats| stats.probes_failed);
+    let measured = float(failed) / float(total(&world, |stats| stats.probes));
     Gate::near(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
         theory * 1e3,
@@ -337,8 +340,7 @@ pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
         world.run_for(Duration::from_secs(3) + Duration::from_millis(number * 91));
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        let is_wrong = |told: &&ReportedEvent| matches!(told.event, Event::Dead(id) if slot_of(id) != 0);
-        deaths += to_u64(world.told.iter().filter(is_wrong).count());
+        deaths += to_u64(world.deaths(1..).count());
     }
     let name = format!("healthy members declared dead by one that was stopped for 30 s, {tries} runs");
     Gate::below(&name, 0.0, "", Some(float(deaths)))
@@ -375,9 +377,7 @@ fn slow_members(caution: Caution, seed: u64) -> u64 {
                 world.run_for(Duration::from_millis(pause + 1));
                 played += pause + 1;
             }
-            let is_false =
-                |told: &&ReportedEvent| matches!(told.event, Event::Dead(id) if slot_of(id) >= slow);
-            deaths += to_u64(world.told.iter().filter(is_false).count());
+            deaths += to_u64(world.deaths(slow..).count());
         }
     }
     deaths
@@ -411,10 +411,5 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
             swim.members().filter(|seen| seen.state == State::Alive).count() == world.running().count()
         })
     });
-    vec![Gate::below(
-        "all agree after churn of 5 % a minute",
-        300.0,
-        "s",
-        took.map(|took| took.as_secs_f64()),
-    )]
+    vec![Gate::within("all agree after churn of 5 % a minute", 300.0, took)]
 }

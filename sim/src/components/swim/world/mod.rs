@@ -12,6 +12,7 @@ mod timers;
 
 use core::cell::Cell;
 use core::net::{Ipv4Addr, SocketAddr};
+use core::ops::RangeBounds;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -298,6 +299,11 @@ impl World {
         self.slots.get(member)?.swim.as_deref()
     }
 
+    /// Returns the kept reports that a member in one of these slots is dead.
+    pub fn deaths(&self, slots: impl RangeBounds<usize>) -> impl Iterator<Item = &ReportedEvent> {
+        self.told.iter().filter(move |it| matches!(it.event, Event::Dead(id) if slots.contains(&slot_of(id))))
+    }
+
     /// Returns a hash of all events so far.
     #[must_use]
     pub fn trace(&self) -> u64 {
@@ -350,6 +356,16 @@ impl World {
     /// Puts a member on one side of a partition.
     pub fn set_side(&mut self, member: usize, side: u8) {
         self.sides[member] = side;
+    }
+
+    /// Puts the first `count` members on the other side of a partition.
+    pub fn split(&mut self, count: usize) {
+        self.sides[..count].fill(1);
+    }
+
+    /// Puts all members on the same side again.
+    pub fn reunite(&mut self) {
+        self.sides.fill(0);
     }
 
     /// Cuts the path from one member to another, in this direction only.
