@@ -87,10 +87,7 @@ impl World {
 
     fn bring_back_all(&mut self) {
         for host in (0..self.hosts.len()).filter(|host| self.absent != Some(*host)).collect::<Vec<_>>() {
-            if !self.hosts[host].is_up {
-                self.come_back(host);
-            }
-            self.register(host);
+            self.start_and_register(host);
             let state = self.metadata.node(self.hosts[host].node).map(|record| record.state);
             if state == Some(NodeState::ShuttingDown) {
                 self.fence(host, FenceReason::Operator);

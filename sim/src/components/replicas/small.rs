@@ -7,7 +7,7 @@ use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::partition::metadata::{Command, Election, FenceReason, NodeState};
+use rivven_cluster::partition::metadata::{Election, FenceReason, NodeState};
 use rivven_cluster::partition::replica::io::Acks;
 
 use super::world::{Packet, SETTINGS, World};
@@ -188,12 +188,7 @@ impl SmallWorld for Small {
                 left.disks -= 1;
                 world.lose_disk_but(host, 0);
             }
-            Event::Return(host) => {
-                if !world.hosts[host].is_up {
-                    world.come_back(host);
-                }
-                world.register(host);
-            }
+            Event::Return(host) => world.start_and_register(host),
             Event::Fence(host) => {
                 left.fences -= 1;
                 world.fence(host, FenceReason::Dead);
@@ -201,9 +196,7 @@ impl SmallWorld for Small {
             Event::Unfence(host) => world.unfence(host),
             Event::Elect(node) => {
                 left.elections -= 1;
-                let (partition, epoch) = (world.partition, world.record().epoch);
-                let election = Election::Designated(node);
-                let _ = world.commit_metadata(Command::ElectLeader { partition, epoch, election });
+                world.elect(Election::Designated(node));
             }
             Event::Lag => {
                 left.lags -= 1;

@@ -41,7 +41,7 @@ impl World {
             91 | 92 => self.unfence(host),
             93 if !self.spares(host) => self.fail(host),
             94 | 95 => self.come_back(host),
-            96 if !self.is_steady || self.draws.chance(1, 10) => self.elect(),
+            96 if !self.is_steady || self.draws.chance(1, 10) => self.elect_another(),
             97 => self.move_partition(),
             98 if !self.spares(host) => self.configure(host),
             99 => self.trim(host),
@@ -259,13 +259,12 @@ impl World {
         if self.losses_left > 0 {
             self.lose_disk(host);
         }
-        self.come_back(host);
-        self.come_back(host);
+        self.start_and_register(host);
         self.unfence(host);
     }
 
     /// Starts a node, or registers its process if it already runs.
-    pub(super) fn come_back(&mut self, host: usize) {
+    fn come_back(&mut self, host: usize) {
         if self.hosts[host].is_up {
             self.register(host);
         } else {
@@ -274,24 +273,28 @@ impl World {
         }
     }
 
-    fn elect(&mut self) {
+    /// Starts a node unless it runs, and registers its process.
+    pub(super) fn start_and_register(&mut self, host: usize) {
+        if !self.hosts[host].is_up {
+            self.come_back(host);
+        }
+        self.register(host);
+    }
+
+    fn elect_another(&mut self) {
         let record = self.record();
-        let epoch = record.epoch;
         let others: Vec<NodeId> =
             record.in_sync.iter().copied().filter(|node| record.leader != Some(*node)).collect();
         let election = match others.as_slice() {
             [] => Election::Preferred,
             others => Election::Designated(*pick(&mut self.draws, others)),
         };
-        let partition = self.partition;
-        let _ = self.commit_metadata(Command::ElectLeader { partition, epoch, election });
+        self.elect(election);
     }
 
     /// Makes a host the leader of a partition without one, if it is active and has a replica.
     fn elect_uncleanly(&mut self, host: usize) {
-        let (partition, epoch) = (self.partition, self.record().epoch);
-        let election = Election::Unclean(self.hosts[host].node);
-        if self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok() {
+        if self.elect(Election::Unclean(self.hosts[host].node)) {
             self.marks.add(Mark::ElectedUnclean, 1);
             self.baseline = self.record().leader_epoch;
             self.gave_up_copies = true;
@@ -326,19 +329,10 @@ impl World {
 
     /// Changes the topic's configuration, or announces that a node will shut down.
     fn configure(&mut self, host: usize) {
-        let topic = self.partition.topic;
-        let version = self.metadata.topic(topic).expect("the topic stays").version;
         if self.draws.chance(1, 4) {
             let least = u64::from(self.min_in_sync_least);
             let min_in_sync = u16::try_from(self.draws.between(least, u64::from(FACTOR) + 1)).expect("a few");
-            let command = Command::ConfigureTopic {
-                topic,
-                version,
-                min_in_sync: Some(min_in_sync),
-                recovery: None,
-                retention: None,
-            };
-            let _ = self.commit_metadata(command);
+            self.set_min_in_sync(min_in_sync);
             return;
         }
         let node = self.hosts[host].node;

@@ -10,7 +10,8 @@ use rivven_cluster::id::{
 };
 use rivven_cluster::partition::metadata::command::Registration;
 use rivven_cluster::partition::metadata::{
-    Alteration, Command, FenceReason, Metadata, NodeState, Outcome, Partition, Recovery, Refusal, TopicSpec,
+    Alteration, Command, Election, FenceReason, Metadata, NodeState, Outcome, Partition, Recovery, Refusal,
+    TopicSpec,
 };
 use rivven_cluster::partition::replica::io::{Acks, Batch, Effect, Fetch, Fetched, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Settings, View};
@@ -187,6 +188,22 @@ impl World {
             self.note_view();
         }
         result
+    }
+
+    /// Commits an election, and returns whether it was accepted.
+    pub(super) fn elect(&mut self, election: Election) -> bool {
+        let (partition, epoch) = (self.partition, self.record().epoch);
+        self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok()
+    }
+
+    /// Commits a new `min_in_sync` of the topic, and returns whether it was accepted.
+    pub(super) fn set_min_in_sync(&mut self, min_in_sync: u16) -> bool {
+        let topic = self.partition.topic;
+        let version = self.metadata.topic(topic).expect("the topic stays").version;
+        let min_in_sync = Some(min_in_sync);
+        let command =
+            Command::ConfigureTopic { topic, version, min_in_sync, recovery: None, retention: None };
+        self.commit_metadata(command).is_ok()
     }
 
     fn note_view(&mut self) {

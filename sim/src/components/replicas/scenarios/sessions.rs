@@ -1,7 +1,5 @@
 //! Scenarios about processes, disks and nodes that are lost and return.
 
-use rivven_cluster::partition::metadata::{Command, Election};
-
 use super::stage::{LAG, Stage, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
@@ -107,9 +105,7 @@ pub(super) fn no_complete_replica_is_left(stage: &mut Stage) {
     }
     let record = stage.record();
     assert_eq!((record.leader, record.in_sync.len(), record.eligible.len()), (None, 0, 0));
-    let (partition, epoch) = (stage.partition(), record.epoch);
-    let election = Election::Unclean(node_id(2));
-    assert!(stage.commit_metadata(Command::ElectLeader { partition, epoch, election }));
+    stage.elect_uncleanly(2);
     assert!(stage.leader() == Some(2) && stage.record().is_recovering);
     stage.pass(LAG);
     assert!(!stage.record().is_recovering);

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use rivven_cluster::id::{NodeEpoch, NodeId, PartitionId};
+use rivven_cluster::id::{NodeEpoch, NodeId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partition};
 use rivven_cluster::partition::replica::io::{Acks, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Stats};
@@ -61,10 +61,6 @@ impl Stage {
         self.world.heal();
     }
 
-    pub(super) fn partition(&self) -> PartitionId {
-        self.world.partition
-    }
-
     pub(super) fn record(&self) -> &Partition {
         self.world.record()
     }
@@ -104,18 +100,17 @@ impl Stage {
         self.world.hosts[place(node)].log.records.iter().map(|record| record.1).collect()
     }
 
-    pub(super) fn commit_metadata(&mut self, command: Command) -> bool {
+    fn commit_metadata(&mut self, command: Command) -> bool {
         self.world.commit_metadata(command).is_ok()
     }
 
     /// Elects a node as leader of the partition.
     pub(super) fn elect(&mut self, node: u64) {
-        let (partition, epoch) = (self.world.partition, self.record().epoch);
-        let election = Election::Designated(node_id(node));
-        assert!(
-            self.commit_metadata(Command::ElectLeader { partition, epoch, election }),
-            "{node} can be elected"
-        );
+        assert!(self.world.elect(Election::Designated(node_id(node))), "{node} can be elected");
+    }
+
+    pub(super) fn elect_uncleanly(&mut self, node: u64) {
+        assert!(self.world.elect(Election::Unclean(node_id(node))), "{node} can be elected");
     }
 
     pub(super) fn move_to(&mut self, nodes: &[u64]) {
@@ -130,11 +125,7 @@ impl Stage {
     }
 
     pub(super) fn needs_in_sync(&mut self, min_in_sync: u16) {
-        let topic = self.world.partition.topic;
-        let version = self.world.metadata.topic(topic).expect("the topic stays").version;
-        let (min_in_sync, recovery, retention) = (Some(min_in_sync), None, None);
-        let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
-        assert!(self.commit_metadata(command), "it is configured");
+        assert!(self.world.set_min_in_sync(min_in_sync), "it is configured");
     }
 
     pub(super) fn shut_down(&mut self, node: u64) {
@@ -172,8 +163,7 @@ impl Stage {
 
     /// Restarts a process, registers it and unfences it.
     pub(super) fn restart(&mut self, node: u64) {
-        self.world.come_back(place(node));
-        self.world.come_back(place(node));
+        self.world.start_and_register(place(node));
         self.world.unfence(place(node));
         self.world.check();
     }
