@@ -39,9 +39,7 @@ pub(super) fn expansion_in_flight(stage: &mut Stage) {
         (WriteOutcome::Open, before),
         "it waits for node 3"
     );
-    for packet in proposal {
-        stage.arrive(packet);
-    }
+    stage.arrive(proposal);
     assert_eq!(stage.in_sync(), [1, 2, 3]);
     stage.crash(1);
     stage.fence(1);
@@ -73,9 +71,7 @@ pub(super) fn refused_expansion_twice(stage: &mut Stage) {
         put_out_3(stage);
         let proposal = admit_3(stage);
         stage.fence(3);
-        for packet in proposal.iter().cloned() {
-            stage.arrive(packet);
-        }
+        stage.arrive(proposal.iter().cloned());
         let void = stage.arrive_all_but(Stage::is_proposal);
         assert!(!void.is_empty(), "what was refused is made void");
         stage.unfence(3);
@@ -87,9 +83,7 @@ pub(super) fn refused_expansion_twice(stage: &mut Stage) {
         }
         assert_eq!(stage.outcome(written), WriteOutcome::Open, "node 3 may still be admitted");
         let (first, second) = if is_void_first { (void, proposal) } else { (proposal, void) };
-        for packet in first.into_iter().chain(second) {
-            stage.arrive(packet);
-        }
+        stage.arrive(first.into_iter().chain(second));
         assert_eq!(stage.in_sync().contains(&3), !is_void_first);
         stage.pass(LAG);
         assert_eq!((stage.outcome(written), stage.in_sync()), (WriteOutcome::Written, vec![1, 2, 3]));
@@ -176,9 +170,7 @@ pub(super) fn old_watermark(stage: &mut Stage) {
     stage.fetch(3);
     let held = stage.arrive_all_but(|packet| Stage::is_answer(packet) || Stage::is_proposal(packet));
     assert!(!held.iter().any(Stage::is_proposal), "node 3 lacks what node 1 has committed");
-    for packet in held {
-        stage.arrive(packet);
-    }
+    stage.arrive(held);
     stage.flow_without(&[1]);
     assert_eq!((stage.in_sync(), stage.committed(2)), (vec![2, 3], 3));
 }

@@ -3,15 +3,6 @@
 use super::stage::{LAG, Stage, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
-fn sorted(mut nodes: Vec<u64>) -> Vec<u64> {
-    nodes.sort_unstable();
-    nodes
-}
-
-fn replicas(stage: &Stage) -> Vec<u64> {
-    sorted(stage.record().replicas.iter().map(|node| node.value()).collect())
-}
-
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
 pub(super) fn late_fetch_of_a_lost_disk(stage: &mut Stage) {
     stage.write(1);
@@ -24,9 +15,7 @@ pub(super) fn late_fetch_of_a_lost_disk(stage: &mut Stage) {
     stage.restart(3);
     stage.hear(1);
     assert_eq!(stage.in_sync(), [1, 2]);
-    for packet in late {
-        stage.arrive(packet);
-    }
+    stage.arrive(late);
     assert!(stage.intercept(Stage::is_proposal).is_empty(), "another process said that");
     stage.pass(LAG);
     assert_eq!((stage.in_sync(), stage.end_of(3)), (vec![1, 2, 3], 1));
@@ -48,9 +37,7 @@ pub(super) fn session_ends_in_flight(stage: &mut Stage) {
     stage.lose_disk(3, 0);
     stage.restart(3);
     assert!(stage.session(3) > before);
-    for packet in held {
-        stage.arrive(packet);
-    }
+    stage.arrive(held);
     assert_eq!(stage.in_sync(), [1, 2], "that was said of another process");
     stage.pass(LAG * 2);
     assert_eq!((stage.in_sync(), stage.end_of(3)), (vec![1, 2, 3], 1));
@@ -145,7 +132,7 @@ pub(super) fn removed_and_added(stage: &mut Stage) {
     stage.deafen(3);
     stage.move_to(&[1, 2, 4]);
     stage.pass(LAG);
-    assert_eq!(replicas(stage), [1, 2, 4]);
+    assert_eq!(stage.replicas(), [1, 2, 4]);
     stage.write(1);
     stage.flow();
     stage.move_to(&[1, 2, 3]);
@@ -153,7 +140,7 @@ pub(super) fn removed_and_added(stage: &mut Stage) {
     assert!(!stage.in_sync().contains(&3));
     stage.can_hear(3);
     stage.pass(LAG);
-    assert_eq!((replicas(stage), stage.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!((stage.replicas(), stage.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
     assert_eq!(stage.values(3), stage.values(1));
 }
 
@@ -168,7 +155,7 @@ pub(super) fn leader_dies_while_moving(stage: &mut Stage) {
     stage.crash(1);
     stage.fence(1);
     stage.pass(LAG * 2);
-    assert_eq!((replicas(stage), stage.in_sync()), (vec![3, 4, 5], vec![3, 4, 5]));
+    assert_eq!((stage.replicas(), stage.in_sync()), (vec![3, 4, 5], vec![3, 4, 5]));
     assert!(!stage.has_replica(2), "its log is deleted");
     stage.restart(1);
     stage.flow();
@@ -189,7 +176,7 @@ pub(super) fn target_dies(stage: &mut Stage) {
     assert_eq!(stage.outcome(written), WriteOutcome::Written);
     stage.take_back_move();
     stage.flow();
-    assert_eq!((replicas(stage), stage.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!((stage.replicas(), stage.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
 }
 
 /// A reassignment removes the leader. Another replica leads in a later epoch, and what the old leader still appends
@@ -205,7 +192,7 @@ pub(super) fn move_drops_leader(stage: &mut Stage) {
     stage.arrive_all();
     stage.deafen(1);
     stage.pass(LAG);
-    assert_eq!(replicas(stage), [2, 3, 4]);
+    assert_eq!(stage.replicas(), [2, 3, 4]);
     assert!(stage.record().leader_epoch > before && stage.leader() != Some(1));
     let vain = stage.write(1);
     stage.pass(LAG);
@@ -250,9 +237,7 @@ pub(super) fn skipped_views(stage: &mut Stage) {
     for node in [1, 2, 3] {
         stage.hear(node);
     }
-    for packet in late {
-        stage.arrive(packet);
-    }
+    stage.arrive(late);
     assert_eq!((stage.committed(1), stage.outcome(first)), (0, WriteOutcome::Open));
     stage.flow();
     assert_eq!(

@@ -7,7 +7,6 @@ use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partit
 use rivven_cluster::partition::replica::io::{Acks, ProduceError};
 use rivven_cluster::partition::replica::{Replica, Stats};
 use rivven_cluster::primitives::to_usize;
-use rivven_cluster::sorted_map::SortedMap;
 
 pub(super) use super::super::world::Packet;
 use super::super::world::{SETTINGS, World};
@@ -41,17 +40,22 @@ pub struct Stage {
     deaf: Vec<u64>,
     /// Pairs of nodes that cannot reach each other.
     cut: Vec<(u64, u64)>,
-    fates: SortedMap<u64, WriteOutcome>,
 }
 
 fn place(node: u64) -> usize {
     to_usize(node - 1)
 }
 
+fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = nodes.iter().map(|node| node.value()).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
 impl Stage {
     pub(super) fn new(narrates: bool) -> Stage {
         let world = World::scripted(narrates);
-        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new(), fates: SortedMap::new() };
+        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new() };
         stage.flow();
         stage
     }
@@ -66,9 +70,11 @@ impl Stage {
     }
 
     pub(super) fn in_sync(&self) -> Vec<u64> {
-        let mut nodes: Vec<u64> = self.record().in_sync.iter().map(|node| node.value()).collect();
-        nodes.sort_unstable();
-        nodes
+        sorted_numbers(&self.record().in_sync)
+    }
+
+    pub(super) fn replicas(&self) -> Vec<u64> {
+        sorted_numbers(&self.record().replicas)
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
@@ -189,10 +195,8 @@ impl Stage {
     /// Writes a record to a node, and returns the record's value.
     pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
         self.world.produce(place(node), acks, 1, PATIENCE);
-        let value = self.world.values;
-        self.note_fates();
         self.world.check();
-        value
+        self.world.values
     }
 
     /// Writes a record that all replicas in sync must acknowledge, and returns its value.
@@ -201,21 +205,14 @@ impl Stage {
     }
 
     /// Returns the result of a write.
-    pub(super) fn outcome(&mut self, value: u64) -> WriteOutcome {
-        self.note_fates();
-        self.fates.get(&value).copied().unwrap_or(WriteOutcome::Open)
-    }
-
-    fn note_fates(&mut self) {
-        for (request, result) in core::mem::take(&mut self.world.answers) {
-            let outcome = match result {
-                Ok(_) => WriteOutcome::Written,
-                Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
-                    WriteOutcome::Refused
-                }
-                Err(_) => WriteOutcome::Ambiguous,
-            };
-            self.fates.insert(request.value(), outcome);
+    pub(super) fn outcome(&self, value: u64) -> WriteOutcome {
+        match self.world.answers.iter().find(|(request, _)| request.value() == value) {
+            None => WriteOutcome::Open,
+            Some((_, Ok(_))) => WriteOutcome::Written,
+            Some((_, Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }))) => {
+                WriteOutcome::Refused
+            }
+            Some((_, Err(_))) => WriteOutcome::Ambiguous,
         }
     }
 
@@ -246,10 +243,12 @@ impl Stage {
         taken.into_iter().map(Shared::into_inner).collect()
     }
 
-    /// Delivers a message.
-    pub(super) fn arrive(&mut self, packet: Packet) {
-        self.world.deliver(packet);
-        self.world.check();
+    /// Delivers these messages in order.
+    pub(super) fn arrive(&mut self, packets: impl IntoIterator<Item = Packet>) {
+        for packet in packets {
+            self.world.deliver(packet);
+            self.world.check();
+        }
     }
 
     /// Delivers all messages in flight and the messages that they cause, except over cut connections.
@@ -265,7 +264,7 @@ impl Stage {
             if is_held(&packet) {
                 held.push(packet);
             } else if self.has_way(&packet) {
-                self.arrive(packet);
+                self.arrive([packet]);
             }
         }
         held
@@ -300,7 +299,6 @@ impl Stage {
             }
             self.arrive_all();
         }
-        self.note_fates();
     }
 
     pub(super) fn flow(&mut self) {
