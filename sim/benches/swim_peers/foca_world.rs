@@ -151,6 +151,19 @@ impl Codec<Id> for Plain {
 
 pub type Peer = Foca<Id, Plain, ChaCha8Rng, NoCustomBroadcast>;
 
+/// A member that knows no other, configured for a cluster of this size.
+pub fn new_peer(slot: usize, members: usize, seed: u64) -> Peer {
+    let config = foca::Config::new_lan(NonZeroU32::new(members as u32).expect("some members"));
+    Foca::new(foca_id(slot), config, ChaCha8Rng::seed_from_u64(seed), Plain)
+}
+
+/// Lets a member gossip until it has no news, and drops what it sends.
+pub fn discard_news(peer: &mut Peer, acts: &mut Acts) {
+    while peer.updates_backlog() > 0 && peer.gossip(&mut *acts).is_ok() {
+        acts.sent.clear();
+    }
+}
+
 /// Members of foca on two heaps of events, since timers wait for long and datagrams do not.
 pub struct FocaWorld {
     pub peers: Vec<Option<Box<Peer>>>,
@@ -209,25 +222,14 @@ impl FocaWorld {
             downs: 0,
             sent_bytes: 0,
         };
-        let config = foca::Config::new_lan(NonZeroU32::new(members as u32).expect("some members"));
         for slot in 0..members {
             world.now = world.network.below(SECOND);
-            let peer = Foca::new(
-                foca_id(slot),
-                config.clone(),
-                ChaCha8Rng::seed_from_u64(seed ^ slot as u64),
-                Plain,
-            );
-            world.peers.push(Some(Box::new(peer)));
+            world.peers.push(Some(Box::new(new_peer(slot, members, seed ^ slot as u64))));
             let others =
                 (0..members).filter(|other| *other != slot).map(|other| Member::alive(foca_id(other)));
             world.step(slot, |peer, acts| peer.apply_many(others, true, acts).expect("sound members"));
             // It was always known: what it has to say about it is no news.
-            world.step(slot, |peer, acts| {
-                while peer.updates_backlog() > 0 && peer.gossip(&mut *acts).is_ok() {
-                    acts.sent.clear();
-                }
-            });
+            world.step(slot, discard_news);
         }
         world.now = SECOND;
         world

@@ -14,16 +14,12 @@
 mod foca_world;
 mod single;
 
-use std::num::NonZeroU32;
 use std::time::{Duration, Instant as Wall};
 
-use foca::Foca;
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::SeedableRng;
 use rivven_sim::components::swim::theory;
 use rivven_sim::components::swim::world::{Setting, World};
 
-use self::foca_world::{FocaWorld, Plain, foca_id};
+use self::foca_world::{FocaWorld, foca_id, new_peer};
 
 fn show(took: Option<f64>) -> String {
     took.map_or_else(|| "never".to_owned(), |took| format!("{took:.2} s"))
@@ -106,9 +102,7 @@ fn crash(members: usize) -> [String; 2] {
         let mut world = FocaWorld::new(members, seed);
         world.run_for(before);
         world.peers[1] = None;
-        let is_known =
-            |world: &FocaWorld| world.peers.iter().flatten().all(|peer| peer.num_members() + 2 == members);
-        theirs.push(world.until(MOST, is_known).unwrap_or(f64::INFINITY));
+        theirs.push(world.until(MOST, |world| world.all_know(members - 1)).unwrap_or(f64::INFINITY));
     }
     [ours, theirs].map(|mut times| {
         times.sort_by(f64::total_cmp);
@@ -121,9 +115,7 @@ fn join(members: usize) -> [String; 2] {
     let join = theory::join(members, 1);
     let mut world = FocaWorld::new(members, 2);
     world.run_for(Duration::from_secs(3));
-    let config = foca::Config::new_lan(NonZeroU32::new(members as u32).expect("some members"));
-    let newcomer = Foca::new(foca_id(members), config, ChaCha8Rng::seed_from_u64(9), Plain);
-    world.peers.push(Some(Box::new(newcomer)));
+    world.peers.push(Some(Box::new(new_peer(members, members, 9))));
     world.sides.push(0);
     world.step(members, |peer, acts| peer.announce(foca_id(0), acts).expect("a seed"));
     let joined = world

@@ -1,20 +1,17 @@
 //! What one member costs: a datagram heard, news passed on, and the memory of those it knows.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 use std::time::{Duration, Instant as Wall};
 
 use bytes::BufMut as _;
-use foca::{Codec as _, Foca, Header, Member, Message};
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::SeedableRng;
+use foca::{Codec as _, Header, Member, Message};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::swim::{Config as OurConfig, Input, Output, Start, Swim, WallSeconds};
 use rivven_cluster::time::Instant;
 use rivven_sim::components::swim::world::{address_of, id_of};
 
-use super::foca_world::{Acts, Peer, Plain, foca_id};
+use super::foca_world::{Acts, Peer, Plain, discard_news, foca_id, new_peer};
 
 /// B2: CPU of one warm member for a datagram with so many updates that it knows already, in microseconds.
 pub fn datagram(members: usize, updates: usize) -> [f64; 2] {
@@ -35,21 +32,11 @@ pub fn datagram(members: usize, updates: usize) -> [f64; 2] {
 /// A step in which one of our members hears a ping with updates, and answers it.
 fn our_listener(members: usize, updates: usize) -> Box<dyn FnMut()> {
     // A member that has just met `updates` others tells of them.
-    let (mut talker, mut listener) = (start(1), start(0));
-    for slot in 1..members {
-        listener.introduce(start(slot).record());
-    }
+    let mut talker = start(1);
+    let mut listener = warm(members);
     talker.introduce(listener.record());
     meet(&mut talker, 2..2 + updates);
-    let mut said: Vec<u8> = Vec::new();
-    while let Some(due) = talker.deadline().filter(|_| said.is_empty()) {
-        talker.handle_timeout(due);
-        while let Some(output) = talker.poll() {
-            if let Output::Datagram { bytes, .. } = output {
-                said = if bytes.len() > said.len() { bytes } else { said };
-            }
-        }
-    }
+    let mut said = longest_datagram(&mut talker);
     // Whomever it was for, and whatever it was: a ping to the listener.
     said[8] = 0;
     said[30..38].copy_from_slice(&1_u64.to_le_bytes());
@@ -116,8 +103,7 @@ fn warm(members: usize) -> Swim {
 
 /// One of foca's members that knows all the others.
 fn foca_peer(members: usize, acts: &mut Acts) -> Peer {
-    let config = foca::Config::new_lan(NonZeroU32::new(members as u32).expect("some members"));
-    let mut peer = Foca::new(foca_id(0), config, ChaCha8Rng::seed_from_u64(1), Plain);
+    let mut peer = new_peer(0, members, 1);
     let others = (1..members).map(|slot| Member::alive(foca_id(slot)));
     peer.apply_many(others, false, acts).expect("sound members");
     peer
@@ -170,7 +156,7 @@ pub fn sizes() -> [String; 2] {
     let with = |words: usize| {
         let mut ours = warm(3);
         meet(&mut ours, 3..3 + words);
-        said(&mut ours)
+        longest_datagram(&mut ours).len()
     };
     // Gossip of foca is as long as its pings.
     let theirs_with = |words: usize| {
@@ -184,14 +170,14 @@ pub fn sizes() -> [String; 2] {
     [format!("{} / {} B", with(0), with(10)), format!("{} / {} B", theirs_with(0), theirs_with(10))]
 }
 
-/// The length of the longest datagram that a member sends next.
-fn said(swim: &mut Swim) -> usize {
-    let mut longest = 0;
-    while longest == 0 {
+/// The longest datagram that a member sends next.
+fn longest_datagram(swim: &mut Swim) -> Vec<u8> {
+    let mut longest = Vec::new();
+    while longest.is_empty() {
         swim.handle_timeout(swim.deadline().expect("a probe"));
         while let Some(output) = swim.poll() {
             if let Output::Datagram { bytes, .. } = output {
-                longest = longest.max(bytes.len());
+                longest = if bytes.len() > longest.len() { bytes } else { longest };
             }
         }
     }
@@ -207,9 +193,7 @@ pub fn memory(members: usize) -> [f64; 2] {
     let (mut theirs, mut acts) = (None, Acts::default());
     let their_info = allocation_counter::measure(|| {
         let mut peer = foca_peer(members, &mut acts);
-        while peer.updates_backlog() > 0 && peer.gossip(&mut acts).is_ok() {
-            acts.sent.clear();
-        }
+        discard_news(&mut peer, &mut acts);
         acts = Acts::default();
         theirs = Some(peer);
     });
