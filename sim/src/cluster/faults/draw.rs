@@ -36,18 +36,6 @@ pub fn budget(shape: &Shape, taken: usize) -> usize {
     minority(shape.founders(), taken)
 }
 
-/// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
-pub fn voters_taken(windows: &[Window]) -> usize {
-    let kinds = windows.iter().map(|window| window.fault.kind());
-    kinds.filter(|kind| kind.takes_a_voter()).map(|kind| 1 + usize::from(kind == FaultKind::Demotion)).sum()
-}
-
-/// Returns the nodes whose disks a plan wipes, rolls back or damages.
-pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
-    let damaging = windows.into_iter().filter(|window| window.fault.kind().damages());
-    damaging.filter_map(|window| window.fault.target()).collect()
-}
-
 /// Returns the nodes that never come back under their IDs.
 ///
 /// A node with a damaged disk is not among them: its disk is set aside, and it joins again. A node with a wiped disk is
@@ -71,6 +59,7 @@ impl FaultKind {
 mod tests {
     use super::*;
     use crate::cluster::scenario::Scenario;
+    use crate::kit::faults::bursts::{damaged_nodes, voters_taken};
 
     #[test]
     fn fault_plan_is_deterministic_and_preserves_a_quorum() {

@@ -131,13 +131,19 @@ impl Plan<'_> {
         self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
-    /// Lets old records decay. They must be large enough to fill segments, and be read from the disk.
-    fn decay(&mut self) {
+    /// Ensures that the records are large enough to fill segments.
+    pub(super) fn need_large_records(&mut self) {
         self.need_partitions();
+        self.shape.store = Store::Segments;
+        self.shape.record_limits = None;
+        self.shape.record_bytes_max = 3000;
+    }
+
+    /// Lets old records decay. They must be read from the disk.
+    fn decay(&mut self) {
+        self.need_large_records();
         let shape = &mut *self.shape;
-        shape.store = Store::Segments;
         shape.rest = None;
-        shape.record_bytes_max = 3000;
         let (answer_bytes, unwritten_bytes) = (1_000_000, 1_000_000);
         shape.record_limits =
             Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
@@ -148,16 +154,12 @@ impl Plan<'_> {
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without room.
     fn full_disks(&mut self) {
-        self.need_partitions();
+        self.need_large_records();
         let begins = self.stream.between(3000, 5000);
         self.need_calm(begins, u64::MAX);
-        let shape = &mut *self.shape;
-        shape.store = Store::Segments;
-        shape.rest = None;
-        shape.record_limits = None;
-        shape.record_bytes_max = 3000;
-        shape.upgrade_at = 0;
-        shape.extend_faults(4000);
+        self.shape.rest = None;
+        self.shape.upgrade_at = 0;
+        self.shape.extend_faults(4000);
         for node in 1..=self.stream.between(1, self.shape.nodes + 1) {
             self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
         }

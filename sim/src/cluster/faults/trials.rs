@@ -4,13 +4,13 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 
-use super::draw::{budget, damaged_nodes, voters_taken};
 use super::operations::Plan;
 use super::strikes::add_strikes;
+use super::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Rest, Traffic, Trial};
 use crate::cluster::scenario::kind::Kind;
-use crate::cluster::scenario::shape::{SLOW_LOOKUP, Shape, Store};
+use crate::cluster::scenario::shape::{SLOW_LOOKUP, Shape};
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::{below, pick};
 
@@ -52,7 +52,8 @@ fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults:
     plan.need_founders(3);
     plan.put_on_trial(Trial::Lasting);
     let spare = |plan: &Plan<'_>| {
-        budget(plan.shape, voters_taken(plan.faults)).saturating_sub(damaged_nodes(plan.faults.iter()).len())
+        let budget = budget(plan.shape, voters_taken(plan.faults.iter()));
+        budget.saturating_sub(damaged_nodes(plan.faults.iter()).len())
     };
     if spare(&plan) == 0 {
         plan.need_all_nodes();
@@ -144,7 +145,10 @@ impl Plan<'_> {
             4 => Fault::Restart { node },
             5 => Fault::FullDisk { node },
             6 | 7 => Fault::SlowSync { node, most: *pick(self.stream, &[300, 1500, 8000]) },
-            8..11 => self.full_disk(node),
+            8..11 => {
+                self.need_large_records();
+                Fault::DiskFills { node }
+            }
             _ => self.slow_machine(node, begins),
         };
         self.add(begins, self.shape.quorum_until, fault);
@@ -157,14 +161,6 @@ impl Plan<'_> {
                 self.add(at, at + 900, Fault::HandOver { node });
             }
         }
-    }
-
-    fn full_disk(&mut self, node: u64) -> Fault {
-        self.need_partitions();
-        self.shape.store = Store::Segments;
-        self.shape.record_limits = None;
-        self.shape.record_bytes_max = 3000;
-        Fault::DiskFills { node }
     }
 
     /// Slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.

@@ -53,14 +53,11 @@ pub(crate) struct Plan {
     founders: u64,
     faults_until: u64,
     pub(crate) windows: Vec<Window>,
-    damaged: BTreeSet<u64>,
-    /// Maximum number of voters that operators remove or demote.
-    taken: usize,
 }
 
 impl Plan {
     pub(crate) fn new(world: WorldKind, nodes: u64, founders: u64, faults_until: u64) -> Plan {
-        Plan { world, nodes, founders, faults_until, windows: Vec::new(), damaged: BTreeSet::new(), taken: 0 }
+        Plan { world, nodes, founders, faults_until, windows: Vec::new() }
     }
 
     /// Draws bursts of the kinds that `fits` accepts.
@@ -134,22 +131,13 @@ impl Plan {
         if window.ends >= self.faults_until || self.windows.iter().any(|other| collide(other, &window)) {
             return;
         }
-        if window.fault.kind().damages() {
-            let node = window.fault.target().expect("damage hits a node");
-            if !self.damaged.contains(&node) && self.damaged.len() >= minority(self.founders, self.taken) {
-                return;
-            }
-            self.damaged.insert(node);
+        let windows = self.windows.iter().chain([&window]);
+        let taken = voters_taken(windows.clone());
+        if window.fault.kind().takes_a_voter() && taken + 1 >= to_usize(self.founders) {
+            return;
         }
-        if window.fault.kind().takes_a_voter() {
-            let taken = self.taken + if window.fault.kind() == FaultKind::Demotion { 2 } else { 1 };
-            if self.founders < 3
-                || taken + 1 >= to_usize(self.founders)
-                || self.damaged.len() > minority(self.founders, taken)
-            {
-                return;
-            }
-            self.taken = taken;
+        if damaged_nodes(windows).len() > minority(self.founders, taken) {
+            return;
         }
         window.id = to_u64(self.windows.len()) + 1;
         self.windows.push(window);
@@ -226,6 +214,18 @@ impl Plan {
 /// Returns the size of the largest minority of the founders that remain when `taken` of them are removed or demoted.
 pub(crate) fn minority(founders: u64, taken: usize) -> usize {
     to_usize(founders).saturating_sub(taken + 1) / 2
+}
+
+/// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
+pub fn voters_taken<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
+    let kinds = windows.into_iter().map(|window| window.fault.kind());
+    kinds.filter(|kind| kind.takes_a_voter()).map(|kind| 1 + usize::from(kind == FaultKind::Demotion)).sum()
+}
+
+/// Returns the nodes whose disks a plan wipes, rolls back or damages.
+pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
+    let damaging = windows.into_iter().filter(|window| window.fault.kind().damages());
+    damaging.filter_map(|window| window.fault.target()).collect()
 }
 
 /// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
