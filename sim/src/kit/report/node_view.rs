@@ -4,6 +4,7 @@ use core::fmt::Write;
 
 use rivven_cluster::node::Node;
 use rivven_cluster::raft;
+use rivven_cluster::state_machine::StateMachine;
 
 /// Maximum number of partitions that are described. The others are only counted.
 const PARTITIONS_MAX: usize = 12;
@@ -76,10 +77,7 @@ impl NodeView {
 
     /// Returns the current state of a node.
     #[must_use]
-    pub fn of<S>(node: &Node<S>) -> NodeView
-    where
-        S: rivven_cluster::state_machine::StateMachine,
-    {
+    pub fn of<S: StateMachine>(node: &Node<S>) -> NodeView {
         let mut node_view = NodeView { text: String::new(), ..NodeView::down() };
         match node.standing() {
             None => node_view.text.push_str("belongs to no cluster yet"),
@@ -115,10 +113,7 @@ impl NodeView {
         self.leader = standing.leader.map_or(0, |leader| number(leader.value()));
     }
 
-    fn replicates<S>(&mut self, node: &Node<S>)
-    where
-        S: rivven_cluster::state_machine::StateMachine,
-    {
+    fn replicates<S: StateMachine>(&mut self, node: &Node<S>) {
         let Some(replicas) = node.replicas() else { return };
         let mut more = 0;
         for (place, (partition, replica)) in replicas.iter().enumerate() {

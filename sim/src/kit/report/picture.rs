@@ -99,7 +99,7 @@ pub(super) struct Band {
 pub(super) type Key = (Lane, Lane, u64);
 
 /// The picture of a run so far.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Picture {
     /// The latest events. `first` is the number of the first of them.
     pub(super) events: VecDeque<Event>,
@@ -277,21 +277,13 @@ impl Picture {
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
     pub(super) fn arrive(&mut self, event: usize, key: Key) {
-        let mut is_done = false;
-        if let Some(open) = self.open.get_mut(&key) {
-            if let Some(arrow) = open.pop_front() {
-                self.arrows[arrow].end = End::Arrived(event);
-                self.arrived.insert(key, arrow);
-                is_done = true;
-            }
-            if open.is_empty() {
+        if let Some(arrow) = self.open.get_mut(&key).and_then(VecDeque::pop_front) {
+            self.arrows[arrow].end = End::Arrived(event);
+            self.arrived.insert(key, arrow);
+            if self.open.get(&key).is_some_and(VecDeque::is_empty) {
                 self.open.remove(&key);
             }
-        }
-        if is_done {
-            return;
-        }
-        if let Some(arrow) = self.arrived.get(&key) {
+        } else if let Some(arrow) = self.arrived.get(&key) {
             let copy = Arrow { end: End::Copied(event), ..self.arrows[*arrow] };
             self.arrows.push(copy);
         }

@@ -149,8 +149,10 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
     let mut picture = picture;
     let bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
     if bytes > TEXTS_MAX {
-        short = picture.shortened(TEXTS_MAX / picture.events.len().max(1));
-        short.first = picture.first;
+        short = picture.clone();
+        for event in &mut short.events {
+            event.text = words::cut(core::mem::take(&mut event.text), TEXTS_MAX / picture.events.len());
+        }
         picture = &short;
     }
     let data = serde_json::to_string(&data(picture, caption)).expect("the data are numbers and texts");
@@ -168,7 +170,7 @@ fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let mut texts = Texts::default();
     let events = events(picture, &place_of, &mut texts);
     let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
-    let end = picture.events.back().map_or(0, |event| event.at);
+    let end = picture.last_at();
     let verdict = caption.verdict.as_ref();
     let last = picture.events.len().saturating_sub(1);
     Data {
@@ -274,20 +276,6 @@ impl FaultData<'_> {
         let Band { kind, begins, ends, lanes: affected, text, .. } = band;
         let lanes = affected.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }
-    }
-}
-
-impl Picture {
-    /// Returns the same picture with texts of at most `most` bytes.
-    fn shortened(&self, most: usize) -> Picture {
-        let cut = |event: &Event| Event { text: words::cut(event.text.clone(), most), ..event.clone() };
-        let events = self.events.iter().map(cut).collect();
-        let mut short = Picture::new(self.events.len());
-        short.events = events;
-        short.arrows.clone_from(&self.arrows);
-        short.bands.clone_from(&self.bands);
-        short.node_views.clone_from(&self.node_views);
-        short
     }
 }
 
