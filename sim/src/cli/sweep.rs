@@ -72,18 +72,14 @@ impl Selection {
             return Err(format!("the {world} world has no fault {kind}; choose another --world"));
         }
         Ok(Order {
-            world,
             from: self.from,
-            seeds,
-            shard: (1, 1),
             jobs: self.jobs.unwrap_or_else(processors),
             nodes: self.variation.nodes,
             without: self.variation.without(),
             only: self.only.iter().copied().collect(),
             ignored: self.variation.options().ignored,
             only_on_disk: self.on_disk,
-            stops_at_violation: false,
-            has_hashes: false,
+            ..Order::new(world, seeds)
         })
     }
 }

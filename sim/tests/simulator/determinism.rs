@@ -22,20 +22,7 @@ const EVENTS_APART: u64 = 2000;
 /// The hash of each seed's trace, by seed.
 fn hashes(world: WorldKind, seeds: u64) -> Vec<(u64, u64)> {
     let found = Mutex::new(Vec::new());
-    let order = Order {
-        world,
-        from: 1,
-        seeds,
-        shard: (1, 1),
-        jobs: 2,
-        nodes: None,
-        without: BTreeSet::new(),
-        only: BTreeSet::new(),
-        ignored: BTreeSet::new(),
-        only_on_disk: false,
-        stops_at_violation: false,
-        has_hashes: true,
-    };
+    let order = Order { jobs: 2, has_hashes: true, ..Order::new(world, seeds) };
     let summary = sweep(&order, |scenario, report| {
         lock(&found).push((scenario.seed, report.hash));
         true

@@ -153,27 +153,12 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::cluster::checkers::{Rule, Violation};
     use crate::cluster::scenario::WorldKind;
 
     fn shard(number: u64) -> Shard {
-        let order = Order {
-            world: WorldKind::Pure,
-            from: 1,
-            seeds: 10,
-            shard: (number, 3),
-            jobs: 2,
-            nodes: None,
-            without: BTreeSet::new(),
-            only: BTreeSet::new(),
-            ignored: BTreeSet::new(),
-            only_on_disk: false,
-            stops_at_violation: false,
-            has_hashes: false,
-        };
+        let order = Order { shard: (number, 3), jobs: 2, ..Order::new(WorldKind::Pure, 10) };
         let violation = Violation { rule: Rule::Committed, what: "it is not".to_owned() };
         let summary =
             Summary { seeds: number, violations: vec![(20 - number, violation)], ..Summary::default() };

@@ -15,6 +15,7 @@ use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind, Window};
 pub use crate::kit::search::each_seed;
+use crate::kit::search::processors;
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const COVERING_SEEDS: u64 = 1500;
@@ -50,6 +51,26 @@ pub struct Order {
     /// Whether the runs are traced, so that their reports have a hash.
     #[serde(default)]
     pub has_hashes: bool,
+}
+
+impl Order {
+    /// Returns the order to run the first seeds of a world on all CPUs, without any selection.
+    pub fn new(world: WorldKind, seeds: u64) -> Order {
+        Order {
+            world,
+            from: 1,
+            seeds,
+            shard: (1, 1),
+            jobs: processors(),
+            nodes: None,
+            without: BTreeSet::new(),
+            only: BTreeSet::new(),
+            only_on_disk: false,
+            ignored: BTreeSet::new(),
+            stops_at_violation: false,
+            has_hashes: false,
+        }
+    }
 }
 
 /// The aggregated results of many runs.
