@@ -31,7 +31,7 @@ pub struct Arguments {
 }
 
 /// Result of a hunt.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 pub struct HuntResult {
     /// Number of seeds that were run.
     pub seeds: u64,

@@ -2,14 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use rivven_cluster::primitives::lock;
 use rivven_sim::cluster::releases::{Release, upgrade};
-use rivven_sim::cluster::search::sweep::each_seed;
-use rivven_sim::kit::search::processors;
+use rivven_sim::kit::search::{each_seed, processors};
 use rivven_sim::world::{Options, run as run_scenario};
 
 /// The arguments of `releases`.
@@ -60,7 +57,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     for commit in if named.is_empty() { &RELEASES[..] } else { &named } {
         let release = build(commit)?;
         let (began, upgraded) = (Instant::now(), AtomicU64::new(0));
-        let failed: Mutex<Vec<u64>> = Mutex::default();
+        let failed = AtomicU64::new(0);
         each_seed(arguments.from..end, (1, 1), jobs, |seed| {
             let Some(scenario) = upgrade(seed) else { return true };
             let options = Options { release: Some(release.clone()), is_untraced: true, ..Options::default() };
@@ -68,14 +65,14 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             if let Some(violation) = run_scenario(&scenario, options).violation {
                 println!("{commit}, seed {seed}: VIOLATION {violation}");
                 println!("  replay: rivven-sim dev releases --release {commit} --from {seed} --seeds 1");
-                lock(&failed).push(seed);
+                failed.fetch_add(1, Ordering::Relaxed);
             }
             true
         });
-        let (upgraded, failed) = (upgraded.into_inner(), failed.into_inner().unwrap_or_default());
+        let (upgraded, failed) = (upgraded.into_inner(), failed.into_inner());
         let seconds = began.elapsed().as_secs_f64();
-        println!("{commit}: {upgraded} upgraded clusters in {seconds:.1} s, {} violations", failed.len());
-        is_sound &= failed.is_empty() && upgraded > 0;
+        println!("{commit}: {upgraded} upgraded clusters in {seconds:.1} s, {failed} violations");
+        is_sound &= failed == 0 && upgraded > 0;
     }
     Ok(is_sound)
 }

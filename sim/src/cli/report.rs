@@ -28,14 +28,13 @@ pub struct Arguments {
 
 /// Runs a scenario and draws it. A violation is not a failure of this command, whose purpose is to explain it.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
+    let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
     if let Some(path) = &arguments.flight.flight {
-        let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
         let trace = Trace::new(None, Some(Arc::clone(&picture)));
         let (_, caption) = super::flight::play(path, &arguments.flight, trace)?;
         return draw(arguments, &lock(&picture), &caption);
     }
     let scenario = arguments.source.scenario()?;
-    let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
     let options = Options { picture: Some(Arc::clone(&picture)), ..arguments.source.variation.options() };
     let report = world::run(&scenario, options);
     let picture = lock(&picture);

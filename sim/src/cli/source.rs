@@ -22,7 +22,7 @@ pub struct Source {
 }
 
 /// What changes the run of a seed.
-#[derive(clap::Args, Default)]
+#[derive(clap::Args)]
 pub struct Variation {
     /// World to run in. The default is `pure`, or the world of a scenario file.
     #[arg(long)]

@@ -70,15 +70,15 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     let mut stage = ReplayTrace::new(flight, trace);
+    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, unsaid: 0 };
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
         Err(text) => {
-            let ending = Ending::Broken(0, format!("no node can be made of its image: {text}"));
-            return Played { ending, steps: 0, outputs: 0, unsaid: 0 };
+            played.ending = Ending::Broken(0, format!("no node can be made of its image: {text}"));
+            return played;
         }
     };
     stage.settles(player.node());
-    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, unsaid: 0 };
     for step in &flight.steps {
         stage.before(step);
         match caught(|| player.step(step)) {

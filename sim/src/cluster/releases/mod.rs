@@ -91,7 +91,6 @@ impl Release {
         files: Files,
         segment_bytes: u64,
     ) -> Result<(ReleasedNode, Turn), Refusal> {
-        let wide = |number: usize| to_u64(number);
         let start = Start {
             id: config.id,
             address: config.address,
@@ -102,12 +101,12 @@ impl Release {
             gossip: config.gossip,
             partitioning: config.partitioning,
             limits: Limits {
-                proposals_max: wide(config.limits.proposals_max),
+                proposals_max: to_u64(config.limits.proposals_max),
                 snapshot_entries: config.limits.snapshot_entries,
                 retained_entries: config.limits.retained_entries,
                 snapshot_part_bytes: config.limits.snapshot_part_bytes,
                 replace_after: config.limits.replace_after,
-                answer_bytes_per_turn: wide(config.limits.answer_bytes_per_turn),
+                answer_bytes_per_turn: to_u64(config.limits.answer_bytes_per_turn),
             },
             seed,
             now,

@@ -361,7 +361,6 @@ impl Shape {
                 _ => Store::Segments,
             },
             faults_until,
-            ends: 0,
             ..Shape::light(0)
         };
         if scale != Scale::Full {
