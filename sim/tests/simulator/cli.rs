@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "it reads what the program writes")]
 
+use std::path::Path;
 use std::process::Command;
 
 use rivven_sim::scenario::Scenario;
@@ -187,14 +188,15 @@ fn shards_that_were_saved_are_merged_and_a_missing_one_is_named() {
     assert!(error.contains("of 2 shards these are missing: 2"), "{error}");
 }
 
-/// Of a page that `report` has written, the data.
-fn data_of(page: &str) -> serde_json::Value {
+/// Returns the data of a page that `report` has written.
+pub(crate) fn data_of(path: &Path) -> serde_json::Value {
+    let page = std::fs::read_to_string(path).expect("a page");
     let (_, rest) = page.split_once(r#"id="run">"#).expect("the data");
     serde_json::from_str(rest.split_once("</script>").expect("their end").0).expect("JSON")
 }
 
-fn column(data: &serde_json::Value, table: &str, name: &str) -> Vec<i64> {
-    let values = data[table][name].as_array().expect("a column");
+pub(crate) fn column(table: &serde_json::Value, name: &str) -> Vec<i64> {
+    let values = table[name].as_array().expect("a column");
     values.iter().map(|value| value.as_i64().expect("a number")).collect()
 }
 
@@ -206,8 +208,8 @@ fn report_is_one_page_with_every_event_and_forward_arrows() {
         let out = file.display().to_string();
         let (code, text, _) = sim(&["report", "--seed", "3", "--world", world, "--out", &out]);
         assert_eq!(code, Some(0), "{text}");
-        let data = data_of(&std::fs::read_to_string(&file).expect("a page"));
-        let (from, to) = (column(&data, "messages", "from"), column(&data, "messages", "to"));
+        let data = data_of(&file);
+        let (from, to) = (column(&data["messages"], "from"), column(&data["messages"], "to"));
         let events = data["events"]["at"].as_array().expect("a column").len();
         assert!(events > 1000, "{world}: {events} events");
         let arrived = to.iter().filter(|to| **to >= 0).count();
@@ -228,7 +230,7 @@ fn report_can_be_limited_to_the_last_events() {
     let out = folder.path().join("report.html").display().to_string();
     let (code, text, _) = sim(&["report", "--seed", "3", "--events", "500", "--out", &out]);
     assert_eq!(code, Some(0), "{text}");
-    let data = data_of(&std::fs::read_to_string(&out).expect("a page"));
+    let data = data_of(Path::new(&out));
     assert_eq!(data["events"]["at"].as_array().map(Vec::len), Some(500));
     assert!(data["about"].to_string().contains("the last 500 are drawn"), "{}", data["about"]);
 }

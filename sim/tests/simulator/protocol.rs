@@ -25,6 +25,8 @@ use lease::Lease;
 use register::Register;
 use two_phase_commit::TwoPhaseCommit;
 
+use crate::cli::{column, data_of};
+
 /// Runs a scenario on the corrected register. `docs/test/protocol.md` shows this function.
 #[cfg(test)]
 fn passes(scenario: &str) {
@@ -139,19 +141,6 @@ fn the_command_line_finds_shrinks_and_replays() {
     {
         assert_eq!(program(wrong).0, Some(2), "{wrong:?}");
     }
-}
-
-/// Returns the data of a page that `report` has written.
-fn data_of(path: &std::path::Path) -> serde_json::Value {
-    #[expect(clippy::disallowed_methods, reason = "it reads what the program writes")]
-    let page = std::fs::read_to_string(path).expect("a page");
-    let (_, rest) = page.split_once(r#"id="run">"#).expect("the data");
-    serde_json::from_str(rest.split_once("</script>").expect("their end").0).expect("JSON")
-}
-
-fn column(table: &serde_json::Value, name: &str) -> Vec<i64> {
-    let values = table[name].as_array().expect("a column");
-    values.iter().map(|value| value.as_i64().expect("a number")).collect()
 }
 
 /// Returns the texts of a table. Its column `text` has their indexes in the strings of the page.

@@ -61,10 +61,9 @@ fn idle_log_retains_no_old_segments() {
         }
     };
     let write = |store: &mut SegmentStorage<SimFolder>, life: &mut Life, logs: Vec<Change>| {
-        let step = Step::Write(WriteBatch { logs, ..WriteBatch::default() });
-        let Step::Write(batch) = &step else { unreachable!() };
-        store.write(batch).expect("a sound disk");
-        life.done(&step);
+        let batch = WriteBatch { logs, ..WriteBatch::default() };
+        store.write(&batch).expect("a sound disk");
+        life.done(&Step::Write(batch));
     };
     let append =
         |number: u32, batch: Batch| Change { partition: partition(number), what: What::Append(batch) };
@@ -92,12 +91,11 @@ fn store_reports_once_that_there_is_room_for_a_snapshot_that_failed() {
     let disk = SimFolder::default();
     let mut store = SegmentStorage::open_sized(disk.attach(), &owner(), 1, 32 * 1024).expect("a sound disk");
     assert!(!store.regains_room());
-    let (membership, state) = (Membership::of_voters(NodeId::new(1)), vec![7; 100_000].into());
     let sound = disk.disk_faults();
     let mut full = sound;
     full.is_full = true;
     disk.set_disk_faults(full);
-    assert!(store.save(&Snapshot { at: BIRTH, membership, state }).is_err());
+    assert!(store.save(&snapshot_of(BIRTH, 100_000)).is_err());
     disk.set_disk_faults(sound);
     assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
 }
@@ -213,11 +211,7 @@ fn smaller_snapshot_frees_the_space_of_its_predecessor_on_a_full_disk() {
 fn first_batch_replaces_the_snapshot_of_a_process_that_wrote_none() {
     let disk = SimFolder::default();
     let open = || SegmentStorage::open_sized(disk.attach(), &owner(), 1, 32 * 1024).expect("a sound disk");
-    let first = |state: &'static [u8]| Snapshot {
-        at: BIRTH,
-        membership: Membership::of_voters(NodeId::new(1)),
-        state: state.into(),
-    };
+    let first = |state: &'static [u8]| Snapshot { state: state.into(), ..snapshot_of(BIRTH, 0) };
     drop(open());
     open().save(&first(b"one program")).expect("a sound disk");
     let (mut store, snapshot) = (open(), Some(first(b"another one")));
