@@ -10,14 +10,10 @@ use crate::cluster::Cluster;
 /// Number of commands that are sent at a time.
 const BATCH: u64 = 50;
 
-#[expect(clippy::disallowed_methods, reason = "a longer run is asked for in the environment")]
-fn commands_wanted() -> Option<u64> {
-    std::env::var("RIVVEN_COMMANDS").ok()?.parse().ok()
-}
-
 /// Returns the number of commands: `RIVVEN_COMMANDS`, or else as many as a test has time for.
+#[expect(clippy::disallowed_methods, reason = "a longer run is asked for in the environment")]
 fn commands() -> u64 {
-    commands_wanted().unwrap_or(100_000)
+    std::env::var("RIVVEN_COMMANDS").ok().and_then(|text| text.parse().ok()).unwrap_or(100_000)
 }
 
 #[test]

@@ -2,11 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "it reads the corpora")]
 
 use rivven_cluster::rng::Seed;
-use rivven_fuzz::{TARGETS, Target};
-
-fn target(name: &str) -> Target {
-    TARGETS.into_iter().find(|(known, _)| *known == name).expect("a target of this name")
-}
+use rivven_fuzz::TARGETS;
 
 /// The corpora also contain the input of each bug that a fuzzer found, once it is fixed.
 #[test]
@@ -23,7 +19,7 @@ fn committed_fuzz_corpora_pass() {
 
 /// Runs a target on random bytes several times, and returns the sum of its results.
 fn noise(name: &str, tapes: u64, longest: u64) -> usize {
-    let (name, body) = target(name);
+    let (name, body) = TARGETS.into_iter().find(|(known, _)| *known == name).expect("a target of this name");
     let play = |number| {
         let mut draws = Seed::new(number).stream(name, 0);
         let mut tape = vec![0; usize::try_from(draws.below(longest)).expect("a short tape")];

@@ -2,11 +2,6 @@
 
 use crate::sim;
 
-fn assert_passes(command: &[&str], seeds: &str) {
-    let text = sim(&[command, &["--seeds", seeds, "--jobs", "1"]].concat());
-    assert!(text.contains(&format!("{seeds} seeds in")) && text.contains("no violation"), "{text}");
-}
-
 #[test]
 fn short_seeds_of_the_pure_world_pass() {
     // These are short runs. Those on trial are too slow without optimization.
@@ -18,6 +13,7 @@ fn short_seeds_of_the_pure_world_pass() {
 #[test]
 fn first_seeds_of_the_component_worlds_pass() {
     for world in ["swim", "replicas", "stores", "groups"] {
-        assert_passes(&[world], "10");
+        let text = sim(&[world, "--seeds", "10", "--jobs", "1"]);
+        assert!(text.contains("10 seeds in") && text.contains("no violation"), "{text}");
     }
 }

@@ -42,17 +42,13 @@ fn any_request() -> BoxedStrategy<Request> {
     .boxed()
 }
 
-fn client(seed: u64) -> ClientMachine {
-    let mut nodes = Nodes::new((1..4).map(|node| format!("node{node}:9093").parse().unwrap()).collect());
-    if seed.is_multiple_of(2) {
-        nodes.set_own("node2:9093".parse().unwrap());
-    }
-    ClientMachine::new(nodes, Seed::new(seed))
-}
-
 impl Subject for ClientMachine {
     fn start(seed: u64) -> ClientMachine {
-        client(seed)
+        let mut nodes = Nodes::new((1..4).map(|node| format!("node{node}:9093").parse().unwrap()).collect());
+        if seed.is_multiple_of(2) {
+            nodes.set_own("node2:9093".parse().unwrap());
+        }
+        ClientMachine::new(nodes, Seed::new(seed))
     }
 
     fn any_input() -> BoxedStrategy<ClientInput> {

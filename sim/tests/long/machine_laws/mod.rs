@@ -382,11 +382,7 @@ impl Subject for Formation {
 
 fn any_call() -> BoxedStrategy<node::CallId> {
     (0..3_u64, 0..4_u64)
-        .prop_map(|(boot, number)| node::CallId {
-            node: NodeId::new(1).unwrap(),
-            boot: BootId::new(boot),
-            number,
-        })
+        .prop_map(|(boot, number)| node::CallId { node: node_id(1), boot: BootId::new(boot), number })
         .boxed()
 }
 
@@ -493,13 +489,6 @@ fn any_node_input() -> BoxedStrategy<node::Input> {
     .boxed()
 }
 
-fn written(output: &node::Output) -> Option<node::Input> {
-    match output {
-        node::Output::Write(batch) => Some(node::Input::Written(batch.id)),
-        _ => None,
-    }
-}
-
 impl Subject for Node<KeyValue> {
     /// With an odd seed, its cluster has formed, so that Raft messages reach its Raft state machine.
     fn start(seed: u64) -> Node<KeyValue> {
@@ -512,7 +501,8 @@ impl Subject for Node<KeyValue> {
     }
 
     fn answer(output: &node::Output) -> Option<node::Input> {
-        written(output)
+        let node::Output::Write(batch) = output else { return None };
+        Some(node::Input::Written(batch.id))
     }
 
     fn assert_invariants(&self) {

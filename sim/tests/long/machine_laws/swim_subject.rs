@@ -77,10 +77,6 @@ impl Subject for Swim {
         None
     }
 
-    fn is_slow(_answer: &swim::Input) -> bool {
-        false
-    }
-
     fn assert_invariants(&self) {
         Swim::assert_invariants(self);
     }
