@@ -3,8 +3,6 @@
 //! A node records its agreement as a pledge, which counts once its disk has acknowledged the write or is found to
 //! contain it. A node never withdraws a pledge, so the pledge counts even if the disk is lost later.
 
-use std::collections::BTreeSet;
-
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::WriteBatch;
@@ -17,18 +15,11 @@ use super::{Rule, Verdict, broken};
 pub struct Formation {
     pledges: SortedMap<u64, Vec<VoterSet>>,
     has_formed: bool,
-    /// Nodes whose disks say that they belong to the cluster.
-    formed: BTreeSet<u64>,
 }
 
 impl Formation {
     /// Records the formation state on the disk of `node`.
     pub fn stands(&mut self, node: u64, standing: &FormationState) {
-        if standing.cluster().is_some() {
-            self.formed.insert(node);
-        } else {
-            self.formed.remove(&node);
-        }
         let FormationState::Pledged(founders) = standing else { return };
         let pledges = self.pledges.entry(node).or_default();
         if !pledges.contains(founders) {
@@ -47,11 +38,6 @@ impl Formation {
                 format!("node {node} holds {founders} for a cluster, which node {missing} has not pledged"),
             ),
         }
-    }
-
-    /// Checks whether the disk of any node says that it belongs to the cluster.
-    pub fn is_formed(&self) -> bool {
-        !self.formed.is_empty()
     }
 
     /// Checks whether any node has written that the cluster has formed.

@@ -118,11 +118,6 @@ impl StateMachineSafety {
         matches!(&operation.call, Call::Command(command) if self.place_of(&operation.ticket.wrap(command)).is_some())
     }
 
-    /// Checks whether the cluster has continued with one node.
-    pub fn has_gone_on_alone(&self) -> bool {
-        self.lost.is_some()
-    }
-
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
     pub fn write(&mut self, node: u64, batch: &WriteBatch) {
         self.installed.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));

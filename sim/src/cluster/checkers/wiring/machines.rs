@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::StateMachine;
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::resources::Resources;
-use crate::cluster::checkers::state_machine_safety::{Describe, StateMachineSafety};
+use crate::cluster::checkers::state_machine_safety::Describe;
 use crate::cluster::checkers::{Checkers, Exemption};
 use crate::kit::rule::Rule;
 
@@ -48,11 +48,6 @@ impl Checkers {
                 coordination.session_ended(*end);
             }
         }
-    }
-
-    /// Returns the checker that knows all applied commands.
-    pub fn commands(&self) -> &StateMachineSafety {
-        &self.commands
     }
 
     /// Checks whether the command that makes state machines fail has stood at an index.

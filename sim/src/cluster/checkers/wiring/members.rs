@@ -20,11 +20,6 @@ impl Checkers {
         self.formation.has_formed()
     }
 
-    /// Checks whether the disk of any node says that it belongs to the cluster.
-    pub fn is_formed(&self) -> bool {
-        self.formation.is_formed()
-    }
-
     /// Checks whether the disk of `node` belongs to a cluster.
     pub fn is_member(&self, node: u64) -> bool {
         self.promises.is_member(node)
@@ -72,7 +67,7 @@ impl Checkers {
 
     /// Returns whether the cluster has continued with one node.
     pub fn has_gone_on_alone(&self) -> bool {
-        self.commands.has_gone_on_alone()
+        self.lost_at.is_some()
     }
 
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
