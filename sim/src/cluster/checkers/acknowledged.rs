@@ -7,34 +7,28 @@ use super::{Rule, StateMachineSafety, Verdict, broken};
 use crate::cluster::app::Call;
 use crate::cluster::app::history::{History, Outcome};
 
-/// The rule. It works on the history of the clients.
-pub struct Acknowledged;
-
-impl Acknowledged {
-    /// Compares the outcomes that clients received with the commands that nodes applied.
-    pub fn judge(history: &History, commands: &StateMachineSafety) -> Verdict {
-        for operation in history.operations() {
-            let Call::Command(command) = &operation.call else { continue };
-            let ticketed = operation.ticket.wrap(command);
-            let place = commands.place_of(&ticketed);
-            match &operation.outcome {
-                Outcome::Done { index, .. } if place != Some(*index) && !commands.may_be_lost(*index) => {
-                    let what = format!(
-                        "{:?} was acknowledged at index {index}, but was executed at {place:?}",
-                        operation.ticket
-                    );
-                    return broken(Rule::Acknowledged, what);
-                }
-                Outcome::Failed { reason } if place.is_some() => {
-                    let what =
-                        format!("{:?} failed ({reason}), but was executed at {place:?}", operation.ticket);
-                    return broken(Rule::Acknowledged, what);
-                }
-                Outcome::Done { .. } | Outcome::Failed { .. } | Outcome::Unknown => {}
+/// Compares the outcomes that clients received with the commands that nodes applied.
+pub(super) fn judge(history: &History, commands: &StateMachineSafety) -> Verdict {
+    for operation in history.operations() {
+        let Call::Command(command) = &operation.call else { continue };
+        let ticketed = operation.ticket.wrap(command);
+        let place = commands.place_of(&ticketed);
+        match &operation.outcome {
+            Outcome::Done { index, .. } if place != Some(*index) && !commands.may_be_lost(*index) => {
+                let what = format!(
+                    "{:?} was acknowledged at index {index}, but was executed at {place:?}",
+                    operation.ticket
+                );
+                return broken(Rule::Acknowledged, what);
             }
+            Outcome::Failed { reason } if place.is_some() => {
+                let what = format!("{:?} failed ({reason}), but was executed at {place:?}", operation.ticket);
+                return broken(Rule::Acknowledged, what);
+            }
+            Outcome::Done { .. } | Outcome::Failed { .. } | Outcome::Unknown => {}
         }
-        Ok(())
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -54,7 +48,7 @@ mod tests {
         let mut history = History::default();
         history.call(ticket, Call::Command(command), 1);
         history.end(ticket, 2, outcome);
-        Acknowledged::judge(&history, &commands)
+        super::judge(&history, &commands)
     }
 
     #[test]

@@ -4,31 +4,26 @@ use rivven_cluster::id::Term;
 
 use super::{Committed, LogMatching, Rule, Verdict, broken};
 
-/// The rule. It has no state of its own.
-pub struct LeaderCompleteness;
-
-impl LeaderCompleteness {
-    /// Checks the log on the disk of a new leader of `term`. The log was durable before the node asked for votes.
-    ///
-    /// A node that was paused may still win an old election. It may lack entries that were committed in later terms.
-    pub fn judge(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
-        let Some(index) = committed.last_before(term) else { return Ok(()) };
-        // By log matching, an equal prefix means that all entries before it are equal.
-        if index < logs.start(node) {
-            // The entry is covered by a snapshot.
-            return Ok(());
+/// Checks the log on the disk of a new leader of `term`. The log was durable before the node asked for votes.
+///
+/// A node that was paused may still win an old election. It may lack entries that were committed in later terms.
+pub(super) fn judge(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
+    let Some(index) = committed.last_before(term) else { return Ok(()) };
+    // By log matching, an equal prefix means that all entries before it are equal.
+    if index < logs.start(node) {
+        // The entry is covered by a snapshot.
+        return Ok(());
+    }
+    match logs.prefix(node, index) {
+        Some(own) if committed.prefix(index) != Some(own) => {
+            let what = format!("node {node} leads, but has another log than was committed up to {index}");
+            broken(Rule::LeaderCompleteness, what)
         }
-        match logs.prefix(node, index) {
-            Some(own) if committed.prefix(index) != Some(own) => {
-                let what = format!("node {node} leads, but has another log than was committed up to {index}");
-                broken(Rule::LeaderCompleteness, what)
-            }
-            None => {
-                let what = format!("node {node} leads without the entry at {index}, which is committed");
-                broken(Rule::LeaderCompleteness, what)
-            }
-            Some(_) => Ok(()),
+        None => {
+            let what = format!("node {node} leads without the entry at {index}, which is committed");
+            broken(Rule::LeaderCompleteness, what)
         }
+        Some(_) => Ok(()),
     }
 }
 
@@ -52,9 +47,9 @@ mod tests {
         let mut committed = Committed::new(3);
         let two = LogIndex::new(2);
         committed.advance(1, two, Term::new(2), &logs, &promises).unwrap();
-        assert_eq!(LeaderCompleteness::judge(1, Term::new(3), &logs, &committed), Ok(()));
-        assert!(LeaderCompleteness::judge(2, Term::new(3), &logs, &committed).is_err());
-        assert!(LeaderCompleteness::judge(3, Term::new(3), &logs, &committed).is_err());
-        assert_eq!(LeaderCompleteness::judge(3, Term::new(2), &logs, &committed), Ok(()), "an old term");
+        assert_eq!(judge(1, Term::new(3), &logs, &committed), Ok(()));
+        assert!(judge(2, Term::new(3), &logs, &committed).is_err());
+        assert!(judge(3, Term::new(3), &logs, &committed).is_err());
+        assert_eq!(judge(3, Term::new(2), &logs, &committed), Ok(()), "an old term");
     }
 }

@@ -82,7 +82,6 @@ use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::sorted_map::SortedMap;
 
-pub use self::acknowledged::Acknowledged;
 pub use self::after_loss::AfterLoss;
 pub(crate) use self::attempts::Attempts;
 pub use self::cluster_time::LONG_SESSION;
@@ -98,7 +97,6 @@ pub use self::formation::Formation;
 pub use self::gossip::Gossip;
 pub use self::groups::{Delivery, Processed};
 pub use self::leader_append_only::LeaderAppendOnly;
-pub use self::leader_completeness::LeaderCompleteness;
 pub use self::leases::Leases;
 pub use self::liveness::Liveness;
 pub use self::log_matching::LogMatching;
@@ -106,9 +104,7 @@ pub use self::metadata::MetadataRules;
 pub use self::monotone::Monotone;
 pub use self::mutual_exclusion::{MutualExclusion, Tenure};
 pub use self::one_cluster::OneCluster;
-pub use self::oracle::Oracle;
 pub use self::records::{ClientResponse, Records, ReplicaState, Restored};
-pub use self::resources::Resources;
 pub use self::service::{CallReport, Needs};
 pub use self::session_ids::SessionIds;
 pub use self::state_machine_safety::{Describe, StateMachineSafety};
@@ -160,7 +156,6 @@ pub struct Checkers {
     formation: Formation,
     features: Features,
     stored: Stored,
-    resources: Resources,
     gossip: Gossip,
     metadata: MetadataRules,
     records: Records,

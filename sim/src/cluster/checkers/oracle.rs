@@ -19,67 +19,60 @@ use crate::cluster::app::formats::is_transaction;
 use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 
-/// The rule. It works on the history of the clients and the applied commands.
-pub struct Oracle;
-
 /// Time and ticket of the latest call among all operations that come earlier in the log.
 type LatestCall = (u64, Ticket);
 
-impl Oracle {
-    /// Compares the history of the clients with the log.
-    pub fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
-        let (mut machine, mut version) = (app.machine_of(app.releases()), 1);
-        let mut seen = BTreeSet::new();
-        let mut queries = queries(history);
-        queries.retain(|index, _| !commands.may_be_lost(*index));
-        let lacks = |index| commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index));
-        for (_, queries) in queries.iter_mut().filter(|(index, _)| lacks(**index)) {
-            queries.retain(|query| app.coordinates() && !query.call.bytes().starts_with(&own_query(&[])));
-        }
-        let mut latest = (0, Ticket { client: 0, operation: 0 });
-        let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
-        let ahead =
-            commands.adopted.iter().flat_map(|rows| &rows.ahead).filter(|it| is_for_database(app, it));
-        let before = commands
-            .in_order()
-            .filter(|it| it.index < until && !(lacks(it.index) && is_for_database(app, it)));
-        let after = commands.in_order().filter(|it| it.index >= until);
-        for Executed { index, command: ticketed, version: in_force, .. } in before.chain(ahead).chain(after) {
-            let index = *index;
-            let later = queries.split_off(&index);
-            judge_queries(&machine, &queries, &mut latest)?;
-            queries = later;
-            if is_transaction(ticketed) {
-                // The coordination workload has keys and rules of its own.
-                continue;
-            }
-            let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
-            context.version = *in_force;
-            if core::mem::replace(&mut version, *in_force) != *in_force {
-                machine.raised(&context);
-            }
-            if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
-                // The command of a program has no history, but may change what the clients see.
-                machine.apply_in(&context, ticketed);
-                continue;
-            }
-            let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
-                let is_it = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
-                let operation = history.find(ticket).filter(|operation| is_it(&operation.call))?;
-                seen.insert(ticket).then_some((command, operation))
-            });
-            let Some((command, operation)) = sent else {
-                let what = format!("index {index} holds what no client sent, or what stands elsewhere, too");
-                return broken(Rule::Oracle, what);
-            };
-            let answer = machine.apply_in(&context, command);
-            if !is_of_lost(operation, index, commands) {
-                judge_answer(index, operation, &answer, latest)?;
-            }
-            latest = latest.max((operation.called, operation.ticket));
-        }
-        judge_queries(&machine, &queries, &mut latest)
+/// Compares the history of the clients with the log.
+pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
+    let (mut machine, mut version) = (app.machine_of(app.releases()), 1);
+    let mut seen = BTreeSet::new();
+    let mut queries = queries(history);
+    queries.retain(|index, _| !commands.may_be_lost(*index));
+    let lacks = |index| commands.adopted.as_ref().is_some_and(|rows| rows.lacks(index));
+    for (_, queries) in queries.iter_mut().filter(|(index, _)| lacks(**index)) {
+        queries.retain(|query| app.coordinates() && !query.call.bytes().starts_with(&own_query(&[])));
     }
+    let mut latest = (0, Ticket { client: 0, operation: 0 });
+    let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
+    let ahead = commands.adopted.iter().flat_map(|rows| &rows.ahead).filter(|it| is_for_database(app, it));
+    let before =
+        commands.in_order().filter(|it| it.index < until && !(lacks(it.index) && is_for_database(app, it)));
+    let after = commands.in_order().filter(|it| it.index >= until);
+    for Executed { index, command: ticketed, version: in_force, .. } in before.chain(ahead).chain(after) {
+        let index = *index;
+        let later = queries.split_off(&index);
+        judge_queries(&machine, &queries, &mut latest)?;
+        queries = later;
+        if is_transaction(ticketed) {
+            // The coordination workload has keys and rules of its own.
+            continue;
+        }
+        let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
+        context.version = *in_force;
+        if core::mem::replace(&mut version, *in_force) != *in_force {
+            machine.raised(&context);
+        }
+        if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
+            // The command of a program has no history, but may change what the clients see.
+            machine.apply_in(&context, ticketed);
+            continue;
+        }
+        let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
+            let is_it = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
+            let operation = history.find(ticket).filter(|operation| is_it(&operation.call))?;
+            seen.insert(ticket).then_some((command, operation))
+        });
+        let Some((command, operation)) = sent else {
+            let what = format!("index {index} holds what no client sent, or what stands elsewhere, too");
+            return broken(Rule::Oracle, what);
+        };
+        let answer = machine.apply_in(&context, command);
+        if !is_of_lost(operation, index, commands) {
+            judge_answer(index, operation, &answer, latest)?;
+        }
+        latest = latest.max((operation.called, operation.ticket));
+    }
+    judge_queries(&machine, &queries, &mut latest)
 }
 
 fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
@@ -172,7 +165,7 @@ mod tests {
             history.call(ticket(client), Call::Command(command), called);
             history.end(ticket(client), returned, Outcome::Done { index, answer });
         }
-        Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+        super::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
     }
 
     #[test]
@@ -200,7 +193,7 @@ mod tests {
             let state = if index < 5 { KeyValue::default() } else { map };
             let answer = state.query(b"k");
             history.end(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
-            Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+            super::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
         };
         assert_eq!(read_at(5, 11), Ok(()));
         assert_eq!(read_at(4, 9), Ok(()), "they overlap");
@@ -213,8 +206,8 @@ mod tests {
         let app = DefaultApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);
         commands.executes(1, LogIndex::new(2), ticket(1).wrap(&put()), "").unwrap();
-        assert_eq!(Oracle::judge(&app, &history, &commands), Ok(()));
+        assert_eq!(super::judge(&app, &history, &commands), Ok(()));
         commands.executes(1, LogIndex::new(3), ticket(1).wrap(&get()), "").unwrap();
-        assert!(Oracle::judge(&app, &history, &commands).is_err());
+        assert!(super::judge(&app, &history, &commands).is_err());
     }
 }

@@ -35,70 +35,56 @@ impl LogUsage {
     pub(crate) const BATCH_BYTES: u64 = 64;
 }
 
-/// The rule. It has no state.
-#[derive(Clone, Default)]
-pub struct Resources;
-
-impl Resources {
-    /// Checks the number of outputs that `node` returned at once.
-    pub fn settled(&self, node: u64, outputs: u64) -> Verdict {
-        if outputs <= OUTPUTS_MAX {
-            return Ok(());
-        }
-        broken(Rule::Resources, format!("node {node} gave {outputs} outputs at once"))
+/// Checks the number of outputs that `node` returned at once.
+pub(super) fn judge_outputs(node: u64, outputs: u64) -> Verdict {
+    if outputs <= OUTPUTS_MAX {
+        return Ok(());
     }
+    broken(Rule::Resources, format!("node {node} gave {outputs} outputs at once"))
+}
 
-    /// Checks the work of one step of `node`.
-    pub fn works(&self, node: u64, effort: u64) -> Verdict {
-        if effort <= EFFORT_MAX {
-            return Ok(());
-        }
-        let took = effort::UNIT * saturating_u32(effort);
-        broken(
-            Rule::Resources,
-            format!("one step of node {node} is work for {took:?}, and stops its heartbeats"),
-        )
+/// Checks the work of one step of `node`.
+pub(super) fn judge_effort(node: u64, effort: u64) -> Verdict {
+    if effort <= EFFORT_MAX {
+        return Ok(());
     }
+    let took = effort::UNIT * saturating_u32(effort);
+    broken(Rule::Resources, format!("one step of node {node} is work for {took:?}, and stops its heartbeats"))
+}
 
-    /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
-    /// the row after each piece.
-    pub fn journal(&self, node: u64, excess: u64, sent: u64) -> Verdict {
-        let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
-        if excess <= limit {
-            return Ok(());
-        }
-        broken(
-            Rule::Resources,
-            format!(
-                "the journal of node {node} is {excess} bytes too long, but readers may retain only {limit}"
-            ),
-        )
+/// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
+/// the row after each piece.
+pub(super) fn judge_journal(node: u64, excess: u64, sent: u64) -> Verdict {
+    let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
+    if excess <= limit {
+        return Ok(());
     }
+    broken(
+        Rule::Resources,
+        format!("the journal of node {node} is {excess} bytes too long, but readers may retain only {limit}"),
+    )
+}
 
-    /// Checks a data directory against the bounds in the library's `storage/segments/room.rs`.
-    pub(crate) fn log(&self, node: u64, usage: LogUsage) -> Verdict {
-        let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
-        let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
-        // A simulated segment holds only a few writes, so up to half of it stays unused.
-        let written = 2 * records + 3 * segment + entries;
-        let limit = 2 * written + (segments_per_snapshot + 5).max(9) * segment + 2 * state;
-        if used <= limit {
-            return Ok(());
-        }
-        broken(
-            Rule::Resources,
-            format!("the data directory of node {node} may have {limit} bytes: {usage:?}"),
-        )
+/// Checks a data directory against the bounds in the library's `storage/segments/room.rs`.
+pub(super) fn judge_directory(node: u64, usage: LogUsage) -> Verdict {
+    let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
+    let entries = snapshot_bytes.max(2 * state).next_multiple_of(segment);
+    // A simulated segment holds only a few writes, so up to half of it stays unused.
+    let written = 2 * records + 3 * segment + entries;
+    let limit = 2 * written + (segments_per_snapshot + 5).max(9) * segment + 2 * state;
+    if used <= limit {
+        return Ok(());
     }
+    broken(Rule::Resources, format!("the data directory of node {node} may have {limit} bytes: {usage:?}"))
+}
 
-    /// Checks the size of a batch that `node` writes.
-    pub fn write(&self, node: u64, batch: &WriteBatch) -> Verdict {
-        let bytes: usize = batch.entries.iter().map(|entry| entry.length()).sum();
-        if bytes <= BATCH_BYTES_MAX {
-            return Ok(());
-        }
-        broken(Rule::Resources, format!("node {node} writes {bytes} bytes of entries at once"))
+/// Checks the size of a batch that `node` writes.
+pub(super) fn judge_batch(node: u64, batch: &WriteBatch) -> Verdict {
+    let bytes: usize = batch.entries.iter().map(|entry| entry.length()).sum();
+    if bytes <= BATCH_BYTES_MAX {
+        return Ok(());
     }
+    broken(Rule::Resources, format!("node {node} writes {bytes} bytes of entries at once"))
 }
 
 #[cfg(test)]
@@ -110,13 +96,11 @@ mod tests {
 
     #[test]
     fn resource_usage_above_its_bound_is_a_violation() {
-        assert_eq!(Resources.settled(1, 10), Ok(()));
-        assert!(Resources.settled(1, OUTPUTS_MAX + 1).is_err());
-        assert_eq!(Resources.works(1, EFFORT_MAX), Ok(()));
-        assert!(Resources.works(1, EFFORT_MAX + 1).is_err());
-        assert!(
-            Resources.journal(1, 17 << 20, 1 << 20).is_ok() && Resources.journal(1, 17 << 20, 0).is_err()
-        );
+        assert_eq!(judge_outputs(1, 10), Ok(()));
+        assert!(judge_outputs(1, OUTPUTS_MAX + 1).is_err());
+        assert_eq!(judge_effort(1, EFFORT_MAX), Ok(()));
+        assert!(judge_effort(1, EFFORT_MAX + 1).is_err());
+        assert!(judge_journal(1, 17 << 20, 1 << 20).is_ok() && judge_journal(1, 17 << 20, 0).is_err());
         let usage = LogUsage {
             used: 2102,
             records: 100,
@@ -126,10 +110,11 @@ mod tests {
             segments_per_snapshot: 4,
         };
         assert!(
-            Resources.log(1, usage).is_ok() && Resources.log(1, LogUsage { used: 2103, ..usage }).is_err()
+            judge_directory(1, usage).is_ok()
+                && judge_directory(1, LogUsage { used: 2103, ..usage }).is_err()
         );
         let mut large = entry(2, 2, "");
         large.content = Content::Command(Bytes::from(vec![0; BATCH_BYTES_MAX + 1]));
-        assert!(Resources.write(1, &batch(vec![large])).is_err());
+        assert!(judge_batch(1, &batch(vec![large])).is_err());
     }
 }

@@ -4,12 +4,10 @@ use rivven_cluster::primitives::saturating_u64;
 
 use crate::cluster::app::Application;
 use crate::cluster::app::history::History;
-use crate::cluster::checkers::Checkers;
-use crate::cluster::checkers::acknowledged::Acknowledged;
 use crate::cluster::checkers::coordination::{Coordination, Observation};
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::linearizability::{linearizable, linearizable_around};
-use crate::cluster::checkers::oracle::Oracle;
+use crate::cluster::checkers::{Checkers, acknowledged, oracle};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
 use crate::kit::linearizability::Undecided;
@@ -47,8 +45,8 @@ impl Checkers {
         let done = history.counts().done;
         self.count_all(Rule::Acknowledged, done);
         self.count_all(Rule::Oracle, done);
-        self.note(Acknowledged::judge(history, &self.commands));
-        self.note(Oracle::judge(app, history, &self.commands));
+        self.note(acknowledged::judge(history, &self.commands));
+        self.note(oracle::judge(app, history, &self.commands));
         self.judge_liveness(shape, history);
         self.judge_claims();
         self.count_at_end();

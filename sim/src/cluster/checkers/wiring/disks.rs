@@ -4,7 +4,7 @@ use rivven_cluster::node::Durable;
 
 use crate::cluster::checkers::Checkers;
 use crate::cluster::checkers::exemptions::Exemption;
-use crate::cluster::checkers::resources::{LogUsage, Resources};
+use crate::cluster::checkers::resources::{self, LogUsage};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -104,7 +104,7 @@ impl Checkers {
 
     /// Checks the size of the data directory of an idle node.
     pub(crate) fn measure_log(&mut self, node: u64, usage: LogUsage) {
-        self.judge(Rule::Resources, Resources.log(node, usage));
+        self.judge(Rule::Resources, resources::judge_directory(node, usage));
     }
 
     /// Records that a process of `node` started with this durable state.

@@ -9,9 +9,8 @@ use rivven_cluster::state_machine::StateMachine;
 
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::databases::Contents;
-use crate::cluster::checkers::resources::Resources;
 use crate::cluster::checkers::state_machine_safety::Describe;
-use crate::cluster::checkers::{Checkers, Exemption};
+use crate::cluster::checkers::{Checkers, Exemption, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -141,7 +140,7 @@ impl Checkers {
         if let Some(stored) = machine.state_machine().stored().filter(|_| !machine.lacks_state())
             && let Some(excess) = stored.excess_journal_bytes()
         {
-            let verdict = Resources.journal(node, excess, machine.health().state_bytes_sent);
+            let verdict = resources::judge_journal(node, excess, machine.health().state_bytes_sent);
             self.judge(Rule::Resources, verdict);
         }
     }

@@ -5,7 +5,7 @@ use rivven_cluster::partition::metadata::Delta;
 use rivven_cluster::raft::{Content, Entry, Indexes, Role, SoftState};
 use rivven_cluster::swim::Swim;
 
-use crate::cluster::checkers::{Checkers, Exemption, read_leases};
+use crate::cluster::checkers::{Checkers, Exemption, read_leases, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -44,8 +44,7 @@ impl Checkers {
         if let Some(what) = self.difference.take() {
             self.broken(Rule::StateMachineSafety, what);
         }
-        let verdict = self.resources.settled(node, outputs);
-        self.judge(Rule::Resources, verdict);
+        self.judge(Rule::Resources, resources::judge_outputs(node, outputs));
         let (Some(standing), Some(indexes)) = (standing, indexes) else { return };
         if self.clusters.is_elsewhere(node) {
             return;
@@ -112,8 +111,7 @@ impl Checkers {
 
     /// Checks the work of one step of `node`.
     pub fn works(&mut self, node: u64, effort: u64) {
-        let verdict = self.resources.works(node, effort);
-        self.note(verdict);
+        self.note(resources::judge_effort(node, effort));
     }
 
     /// Checks the fencing token of a leader.

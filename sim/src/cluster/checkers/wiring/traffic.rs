@@ -9,9 +9,8 @@ use rivven_cluster::raft::{Entry, Role, SoftState};
 use rivven_cluster::session::command_in;
 
 use crate::cluster::app::ledger;
-use crate::cluster::checkers::Checkers;
 use crate::cluster::checkers::exemptions::Exemption;
-use crate::cluster::checkers::leader_completeness::LeaderCompleteness;
+use crate::cluster::checkers::{Checkers, leader_completeness, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -171,8 +170,7 @@ impl Checkers {
         );
         let verdict = self.append_only.write(node, batch, &self.logs);
         self.note(verdict);
-        let verdict = self.resources.write(node, batch);
-        self.note(verdict);
+        self.note(resources::judge_batch(node, batch));
         self.stored.write(node, batch);
         let is_poison = |entry: &&Entry| {
             entry
@@ -241,7 +239,7 @@ impl Checkers {
             let verdict = self.elections.leads(node, standing.term);
             self.judge(Rule::ElectionSafety, verdict);
             self.judge_election(node);
-            let verdict = LeaderCompleteness::judge(node, standing.term, &self.logs, &self.committed);
+            let verdict = leader_completeness::judge(node, standing.term, &self.logs, &self.committed);
             self.judge(Rule::LeaderCompleteness, verdict);
         }
     }
