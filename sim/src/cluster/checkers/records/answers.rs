@@ -111,8 +111,7 @@ impl Records {
                 continue;
             }
             let is_held = self.end_if_written(id, &told, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
-                let lacks =
-                    |node: &NodeId| self.logs.get(&node.value())?.get(id).filter(|log| log.end() < end);
+                let lacks = |node: &NodeId| self.log(node.value(), id).filter(|log| log.end() < end);
                 record.in_sync.iter().chain(&record.eligible).find_map(lacks).is_none()
             });
             if !is_held || who_commits(metadata, members, id, record).is_some() {
@@ -158,6 +157,7 @@ impl Records {
     pub(super) fn check_response(&mut self, node: u64, told: &ClientResponse) -> Verdict {
         let Some(id) = told.partition().filter(|id| !self.is_given_up(*id)) else { return Ok(()) };
         let may_have_lost = self.may_have_lost(id);
+        let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
         match told {
             // An end is judged when it is reported, because more is committed later.
@@ -171,15 +171,14 @@ impl Records {
                 Ok(())
             }
             ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. }
-                if *start <= self.trimmed.get(&id).copied().unwrap_or_default() =>
+                if *start <= deleted_before =>
             {
                 Ok(())
             }
             ClientResponse::Skipped { offset, time, found, .. } => {
                 // If a deleted record had its timestamp from a fast clock, the remaining records can have earlier ones.
-                let start = self.trimmed.get(&id).copied().unwrap_or_default();
-                let mut skipped = committed.times.range(start.min(*found)..*found);
-                if *offset < start && skipped.all(|(_, written)| written < time) {
+                let mut skipped = committed.times.range(deleted_before.min(*found)..*found);
+                if *offset < deleted_before && skipped.all(|(_, written)| written < time) {
                     return Ok(());
                 }
                 violation(format!("a search by time has skipped a record of {id} before {found}"))

@@ -32,7 +32,7 @@ impl Records {
                 }
                 continue;
             };
-            let trimmed = self.trimmed.get(id).copied().unwrap_or_default();
+            let trimmed = self.deleted_before(*id);
             let log = restored.logs.get(*id).filter(|log| log.start() <= trimmed && *end <= log.end());
             let Some(log) = log.filter(|_| partition.holding(restored.node) == Holding::Complete) else {
                 return violation(format!(

@@ -260,6 +260,21 @@ impl Records {
         !self.committed.is_empty()
     }
 
+    /// Returns the log that `node` has written of a partition.
+    fn log(&self, node: u64, id: PartitionId) -> Option<&Log<()>> {
+        self.logs.get(&node)?.get(id)
+    }
+
+    /// Returns the end of that log, or zero if there is none.
+    fn log_end(&self, node: u64, id: PartitionId) -> Offset {
+        self.log(node, id).map(Log::end).unwrap_or_default()
+    }
+
+    /// Returns the highest offset before which any node has deleted the records of a partition.
+    fn deleted_before(&self, id: PartitionId) -> Offset {
+        self.trimmed.get(&id).copied().unwrap_or_default()
+    }
+
     /// Records that a process of `node` started with this durable state.
     pub fn started(&mut self, node: u64, durable: &Durable) {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
@@ -342,9 +357,9 @@ impl Records {
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
-            let end = self.logs.get(&node).and_then(|logs| logs.get(change.partition)).map(Log::end);
+            let end = self.log_end(node, change.partition);
             let reached = self.reached.entry((change.partition, node)).or_default();
-            *reached = end.unwrap_or_default().max(*reached);
+            *reached = end.max(*reached);
         }
         verdict
     }
@@ -392,10 +407,7 @@ impl Records {
                 |read: &WallSeconds| read.plus(now + Duration::from_secs(PROVES_AFTER)) < batch.time;
             if leads && batch.time != WallSeconds::UNKNOWN && self.readings.get(&node).is_some_and(is_beyond)
             {
-                return broken(
-                    Rule::Records,
-                    format!("node {node} gives a batch of {id} a time far beyond its clock"),
-                );
+                return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
             let founded = Some(now).filter(|_| !is_by_new_clock);
             let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
@@ -411,7 +423,7 @@ impl Records {
                 "node {node} writes another batch of epoch {epoch} at {first} of {id} than was there"
             ));
         }
-        let end = self.logs.get(&node).and_then(|logs| logs.get(id)).map(Log::end).unwrap_or_default();
+        let end = self.log_end(node, id);
         if end != batch.first {
             return violation(format!(
                 "node {node} writes a batch at {} of {id}, whose log ends at {end}",
@@ -462,10 +474,8 @@ impl Records {
                 self.judge_log(node, *id, *now)?;
             }
         }
-        let told = core::mem::take(&mut self.told);
-        let (now, later): (Vec<_>, Vec<_>) = told.into_iter().partition(|(of, _)| *of == node);
-        self.told = later;
-        self.unproved.extend(now.into_iter().map(|(_, told)| told));
+        let own = self.told.extract_if(.., |(of, _)| *of == node);
+        self.unproved.extend(own.map(|(_, told)| told));
         Ok(())
     }
 
@@ -488,8 +498,7 @@ impl Records {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let log = self.logs.get(&node).and_then(|logs| logs.get(id));
-        let (has, start) = log.map(|log| (places(log), log.start())).unwrap_or_default();
+        let (has, start) = self.log(node, id).map(|log| (places(log), log.start())).unwrap_or_default();
         let lacks = |(first, (place, since)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             let is_kept = first.plus(place.count.into()) > start;
             *since < epoch && is_kept && has.get(first) != Some(place)
@@ -527,7 +536,7 @@ impl Records {
             .now
             .zip(dropped.iter().filter_map(founded).max())
             .map(|(now, founded)| now.saturating_sub(founded));
-        let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
+        let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
         let left: u64 = log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
         if self.retained.allows(node, id.topic, version, left, age) {
@@ -620,10 +629,7 @@ impl Records {
             return Some(unproved);
         }
         for (id, record) in metadata.all_partitions() {
-            let ends = |node: &NodeId| {
-                let log = self.logs.get(&node.value()).and_then(|logs| logs.get(id));
-                log.map(Log::end).unwrap_or_default()
-            };
+            let ends = |node: &NodeId| self.log_end(node.value(), id);
             let Some(leader) = who_commits(metadata, members, id, record) else { continue };
             if let Some(node) = record.in_sync.iter().find(|node| ends(node) != ends(&leader)) {
                 let (has, all) = (ends(node), ends(&leader));
@@ -636,17 +642,14 @@ impl Records {
         }
         None
     }
-}
 
-impl Records {
     /// Returns the sum of the end offsets of the replicas that reassignments are waiting for.
     pub(super) fn reassignment_progress(&self, metadata: &Metadata) -> u64 {
         let mut sum = 0_u64;
         for (id, record) in metadata.all_partitions() {
             let Some(reassignment) = &record.reassignment else { continue };
             for node in reassignment.target.iter().filter(|node| !record.in_sync.contains(node)) {
-                let log = self.logs.get(&node.value()).and_then(|logs| logs.get(id));
-                sum = sum.wrapping_add(log.map(Log::end).unwrap_or_default().value());
+                sum = sum.wrapping_add(self.log_end(node.value(), id).value());
             }
         }
         sum
@@ -680,11 +683,9 @@ impl Records {
         id: PartitionId,
     ) -> Option<Range<Offset>> {
         who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| !self.may_have_lost(id))?;
-        Some(self.trimmed.get(&id).copied().unwrap_or_default()..self.committed.get(&id)?.end)
+        Some(self.deleted_before(id)..self.committed.get(&id)?.end)
     }
-}
 
-impl Records {
     /// Returns the offsets and values in the leader's log that no node has deleted, for a partition that may have lost records.
     pub fn left_after_loss(
         &self,
@@ -694,8 +695,8 @@ impl Records {
     ) -> Option<Vec<(Offset, Bytes)>> {
         let leader =
             who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| self.may_have_lost(id))?;
-        let (log, start) =
-            (self.logs.get(&leader.value())?.get(id)?, self.trimmed.get(&id).copied().unwrap_or_default());
+        let log = self.log(leader.value(), id)?;
+        let start = self.deleted_before(id);
         let values = |batch: &Entry<()>| {
             let records = records_in(self.written.get(&(id, batch.first, batch.epoch))?, batch.count)?;
             Some((batch.first.value()..).map(Offset::new).zip(records.into_iter().map(|record| record.value)))
@@ -782,9 +783,6 @@ fn places(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rivven_cluster::id::TopicId;
-    use rivven_cluster::partition::replica::io::Batch;
-    use rivven_cluster::time::WallSeconds;
 
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 

@@ -62,10 +62,8 @@ impl Records {
                 .iter()
                 .rfind(|(_, (_, epoch))| *epoch <= record.leader_epoch)
                 .map(|(first, _)| *first);
-            let is_complete = |replica: &&NodeId| {
-                let log = self.logs.get(&replica.value()).and_then(|logs| logs.get(id));
-                end.is_none() || log.map(|log| log.end()) > end
-            };
+            let is_complete =
+                |replica: &&NodeId| end.is_none_or(|end| self.log_end(replica.value(), id) > end);
             let lowest = self.minimum.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
             let complete = record.replicas.iter().filter(is_complete).count();
             if complete < lowest.min(record.replicas.len()) {
