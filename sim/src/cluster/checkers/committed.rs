@@ -184,9 +184,19 @@ pub(super) mod tests {
     use rivven_cluster::id::WriteId;
     use rivven_cluster::node::WriteBatch;
 
-    pub fn written(promises: &mut DurablePromise, node: u64, batch: &WriteBatch) {
+    fn written(promises: &mut DurablePromise, node: u64, batch: &WriteBatch) {
         promises.write(node, batch).unwrap();
         promises.written(node, WriteId::default());
+    }
+
+    /// Returns the disks of nodes that have the entry `a` at index 2.
+    pub fn holding_one_entry(nodes: &[u64]) -> DurablePromise {
+        let mut promises = DurablePromise::default();
+        for node in nodes {
+            written(&mut promises, *node, &birth());
+            written(&mut promises, *node, &batch(vec![entry(2, 2, "a")]));
+        }
+        promises
     }
 
     #[test]
@@ -207,11 +217,7 @@ pub(super) mod tests {
 
     #[test]
     fn different_entry_at_a_committed_index_is_a_violation() {
-        let (mut logs, mut promises) = (founded(&[1, 2]), DurablePromise::default());
-        for node in 1..=2 {
-            written(&mut promises, node, &birth());
-            written(&mut promises, node, &batch(vec![entry(2, 2, "a")]));
-        }
+        let (mut logs, promises) = (founded(&[1, 2]), holding_one_entry(&[1, 2]));
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.written(2, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut checker = Committed::new(2);
@@ -221,10 +227,7 @@ pub(super) mod tests {
 
     #[test]
     fn overwriting_a_committed_entry_is_a_violation() {
-        let (mut logs, mut promises) = (founded(&[1]), DurablePromise::default());
-        for batch in [birth(), batch(vec![entry(2, 2, "a")])] {
-            written(&mut promises, 1, &batch);
-        }
+        let (mut logs, promises) = (founded(&[1]), holding_one_entry(&[1]));
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = Committed::new(1);
         assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));

@@ -241,12 +241,10 @@ fn moved(command: &Command) -> Option<(PartitionId, PartitionEpoch)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metadata::tests::id;
+    use super::super::metadata::tests::{create_topic, fence, id, register};
     use super::*;
-    use rivven_cluster::id::{BootId, NodeEpoch, Term, Token};
-    use rivven_cluster::partition::metadata::command::Registration;
-    use rivven_cluster::partition::metadata::{Alteration, FenceReason, Recovery, TopicSpec};
-    use rivven_cluster::partition::retention::Retention;
+    use rivven_cluster::id::{NodeEpoch, Term};
+    use rivven_cluster::partition::metadata::Alteration;
     use rivven_cluster::session::{ClusterTime, Proposal};
 
     /// Five nodes, and a partition on 1, 2 and 3 that moves to 4, 5 and 2. Its replicas in sync are 1 and 4.
@@ -276,20 +274,12 @@ mod tests {
             let at = Position { index: BIRTH.index, term: Term::new(2) };
             let mut log = Log { copies: CompleteCopies::default(), at };
             for node in 1..=5 {
-                let registration = Registration::new(
-                    id(node),
-                    Token::new(0),
-                    BootId::new(1),
-                    format!("node{node}:1").parse().unwrap(),
-                );
-                log.run(Command::RegisterNode(registration)).unwrap();
+                log.run(register(node)).unwrap();
                 let seen = log.at.index;
                 let epoch = log.epoch_of(node);
                 log.run(Command::UnfenceNode { node: id(node), epoch, seen, applied: seen }).unwrap();
             }
-            let (name, recovery, retention) = ("t".to_owned(), Recovery::Manual, Retention::default());
-            let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention };
-            log.run(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }).unwrap();
+            log.run(create_topic()).unwrap();
             let (partition, record) = log.partition();
             let target = vec![id(4), id(5), id(2)];
             log.run(Command::StartReassignment { partition, epoch: record.epoch, target }).unwrap();
@@ -324,9 +314,7 @@ mod tests {
     #[test]
     fn replica_on_an_unavailable_node_is_not_needed() {
         let mut log = Log::moving();
-        let record = log.copies.ledger.metadata().node(id(4)).unwrap().clone();
-        let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Dead);
-        log.run(Command::FenceNode { node: id(4), epoch, seen, reason }).unwrap();
+        log.run(fence(log.copies.ledger.metadata(), 4)).unwrap();
         assert_eq!(log.cancel(), Ok(()));
     }
 }

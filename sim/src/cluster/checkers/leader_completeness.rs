@@ -29,19 +29,14 @@ pub(super) fn judge(node: u64, term: Term, logs: &LogMatching, committed: &Commi
 
 #[cfg(test)]
 mod tests {
-    use super::super::DurablePromise;
-    use super::super::committed::tests::written;
-    use super::super::log_matching::tests::{batch, birth, entry, founded};
+    use super::super::committed::tests::holding_one_entry;
+    use super::super::log_matching::tests::{batch, entry, founded};
     use super::*;
     use rivven_cluster::id::LogIndex;
 
     #[test]
     fn a_leader_without_a_committed_entry_is_a_violation() {
-        let (mut logs, mut promises) = (founded(&[1, 2, 3]), DurablePromise::default());
-        for node in 1..=2 {
-            written(&mut promises, node, &birth());
-            written(&mut promises, node, &batch(vec![entry(2, 2, "a")]));
-        }
+        let (mut logs, promises) = (founded(&[1, 2, 3]), holding_one_entry(&[1, 2]));
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.written(3, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut committed = Committed::new(3);

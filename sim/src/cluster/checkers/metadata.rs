@@ -224,6 +224,24 @@ pub(super) mod tests {
         NodeId::new(number).unwrap()
     }
 
+    pub fn register(node: u64) -> Command {
+        let address = format!("node{node}:1").parse().unwrap();
+        Command::RegisterNode(Registration::new(id(node), Token::new(0), BootId::new(1), address))
+    }
+
+    /// Returns the command that creates a topic with one partition, on the nodes 1 to 3.
+    pub fn create_topic() -> Command {
+        let (name, recovery) = ("t".to_owned(), Recovery::Manual);
+        let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention: Retention::default() };
+        Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }
+    }
+
+    /// Returns the command that fences a dead node.
+    pub fn fence(metadata: &Metadata, node: u64) -> Command {
+        let NodeRecord { epoch, changed, .. } = metadata.node(id(node)).unwrap();
+        Command::FenceNode { node: id(node), epoch: *epoch, seen: *changed, reason: FenceReason::Dead }
+    }
+
     /// Nodes 1 to 3, all active, and a topic of one partition.
     pub fn metadata() -> (LogIndex, Metadata) {
         let (mut index, mut metadata) = (LogIndex::new(1), Metadata::default());
@@ -232,19 +250,11 @@ pub(super) mod tests {
             metadata.apply(index, &command).0.unwrap()
         };
         for node in 1..=3 {
-            let registration = Registration::new(
-                id(node),
-                Token::new(0),
-                BootId::new(1),
-                format!("node{node}:1").parse().unwrap(),
-            );
-            let Outcome::Registered(epoch) = run(Command::RegisterNode(registration)) else { unreachable!() };
+            let Outcome::Registered(epoch) = run(register(node)) else { unreachable!() };
             let seen = LogIndex::new(epoch.value());
             run(Command::UnfenceNode { node: id(node), epoch, seen, applied: seen });
         }
-        let (name, recovery) = ("t".to_owned(), Recovery::Manual);
-        let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention: Retention::default() };
-        run(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] });
+        run(create_topic());
         (index, metadata)
     }
 
@@ -261,10 +271,7 @@ pub(super) mod tests {
         assert!(rules.settled(3, &Metadata::default()).0.is_err());
 
         let mut other = state.clone();
-        let record = other.node(id(1)).unwrap().clone();
-        let reason = FenceReason::Dead;
-        let fence = Command::FenceNode { node: id(1), epoch: record.epoch, seen: record.changed, reason };
-        assert_eq!(other.apply(at.next(), &fence).0, Ok(Outcome::Changed));
+        assert_eq!(other.apply(at.next(), &fence(&state, 1)).0, Ok(Outcome::Changed));
         let mut rules = MetadataRules::default();
         rules.leaders.insert((place(&other), LeaderEpoch::new(2)), Some(id(3)));
         rules.changed(1, at.next());

@@ -64,10 +64,10 @@ impl Survivor {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metadata::tests::{id, metadata, place};
+    use super::super::metadata::tests::{fence, id, metadata, place};
     use super::*;
     use rivven_cluster::id::LogIndex;
-    use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Outcome};
+    use rivven_cluster::partition::metadata::{Command, Election, Outcome};
 
     #[test]
     fn unclean_election_after_recovery_is_allowed_only_for_a_missing_partition() {
@@ -87,10 +87,8 @@ mod tests {
         assert_eq!(survivor(&metadata, vec![]).unled(), None);
         // Node 1 is fenced first, while enough others are in sync. So it is no longer eligible.
         for node in [1, 2, 3] {
-            let record = metadata.node(id(node)).unwrap().clone();
-            let reason = FenceReason::Dead;
-            let (node, epoch, seen) = (id(node), record.epoch, record.changed);
-            run(&mut metadata, Command::FenceNode { node, epoch, seen, reason });
+            let command = fence(&metadata, node);
+            run(&mut metadata, command);
         }
         let mut held = survivor(&metadata, vec![]);
         let mut missing = survivor(&metadata, vec![("t".to_owned(), 0)]);
