@@ -8,7 +8,7 @@ use rivven_cluster::id::LogIndex;
 use super::{Rule, Verdict, Watched, broken};
 
 /// Remembers where the last loss was.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct AfterLoss {
     /// Highest index of any log before the loss. The cluster goes on above it.
     last: Option<LogIndex>,

@@ -18,7 +18,7 @@ const AVOIDED: Duration = Duration::from_secs(5);
 const IGNORED: Duration = Duration::from_secs(1);
 
 /// Follows the attempts of a client that has one request at a time.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Attempts {
     /// Node in whose process the client runs.
     own: Option<PeerName>,
@@ -40,7 +40,6 @@ pub struct Attempts {
     requested: Duration,
 }
 
-#[derive(Clone)]
 struct Attempt {
     /// Number of the request, and of the attempt.
     id: (u64, u64),

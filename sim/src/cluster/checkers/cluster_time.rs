@@ -53,7 +53,7 @@ struct Idle {
 }
 
 /// Remembers when the leaders appended their entries.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct ClusterTime {
     /// The same interval as [`HEARTBEATS_APART`], for the timeouts of this cluster.
     heartbeats_apart: Duration,

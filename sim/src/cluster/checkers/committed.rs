@@ -17,7 +17,7 @@ use super::log_matching::Prefix;
 use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
 
 /// Remembers the committed log.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Committed {
     /// Membership from each index on, beginning with that of the founders.
     members: SortedMap<LogIndex, Membership>,

@@ -20,7 +20,7 @@ const RECENT: Duration = Duration::from_millis(50);
 const OVERHEAD: u64 = 200;
 
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Compaction {
     /// Bytes of entries that may stay behind a smaller snapshot; `None` if that is not known.
     retained_bytes: Option<u64>,
@@ -28,7 +28,7 @@ pub struct Compaction {
     nodes: SortedMap<u64, Log>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Log {
     /// First entry in memory at the end of the last step.
     first: Option<LogIndex>,

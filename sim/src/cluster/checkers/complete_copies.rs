@@ -25,7 +25,6 @@ use super::{Rule, Verdict, broken};
 const STATES: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
-#[derive(Clone)]
 pub struct CompleteCopies {
     ledger: ClusterState,
     applied: LogIndex,
@@ -44,7 +43,6 @@ pub struct CompleteCopies {
 }
 
 /// A partition record and its history.
-#[derive(Clone)]
 struct PartitionHistory {
     record: Partition,
     /// Number of the command that created this version of the record.

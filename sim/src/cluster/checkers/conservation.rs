@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 const RESERVED: u64 = 1 << 63;
 
 /// The requests that each process has yet to answer, each with the time until which it has asked to wait.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Conservation {
     open: SortedMap<u64, SortedMap<RequestId, Duration>>,
 }

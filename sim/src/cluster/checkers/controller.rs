@@ -20,7 +20,7 @@ const RECENT: usize = 32;
 const COPIES_MAX: usize = 4;
 
 /// Follows the committed metadata commands.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Controller {
     /// Applied index of the leader of a term when its log first reached an index.
     appended: SortedMap<(Term, LogIndex), LogIndex>,

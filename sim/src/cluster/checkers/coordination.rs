@@ -71,7 +71,7 @@ pub enum Observation {
 }
 
 /// The log of a run with the coordination workload, and all observations.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Coordination {
     /// Simulated time in nanoseconds.
     now: u64,

@@ -32,7 +32,7 @@ impl Contents {
 }
 
 /// Remembers the calls of each log entry.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Databases {
     calls: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.

@@ -14,7 +14,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::scenario::shape::Shape;
 
 /// Remembers the pre-votes and the unanswered heartbeats of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Disruption {
     /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
     heartbeats_max: Option<u64>,

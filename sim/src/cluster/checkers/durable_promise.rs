@@ -13,14 +13,14 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Keeps a copy of each disk.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct DurablePromise {
     disks: SortedMap<u64, Disk>,
     /// Content of each disk before each time it was emptied.
     former: SortedMap<u64, Vec<Durable>>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Disk {
     durable: Durable,
     in_flight: Option<WriteBatch>,

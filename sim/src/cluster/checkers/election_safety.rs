@@ -6,7 +6,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the leader of each term.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct ElectionSafety {
     leaders: SortedMap<Term, u64>,
 }

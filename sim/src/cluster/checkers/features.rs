@@ -21,7 +21,7 @@ use crate::cluster::scenario::Scenario;
 const UNDISTURBED: Duration = Duration::from_millis(1500);
 
 /// Remembers the feature levels of the nodes.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Features {
     /// Feature level that each node supports, and the highest that it ever supported.
     nodes: SortedMap<u64, (u16, u16)>,

@@ -8,7 +8,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers which process has used each token.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct FencingTokens {
     /// Node and process that used each token.
     shown: SortedMap<Term, (u64, u64)>,

@@ -11,7 +11,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the pledges of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Formation {
     pledges: SortedMap<u64, Vec<VoterSet>>,
     has_formed: bool,

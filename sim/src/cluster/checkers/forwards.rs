@@ -10,7 +10,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the calls that each node has answered since its role or term last changed.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Forwards {
     answered: SortedMap<u64, BTreeSet<CallId>>,
 }

@@ -11,7 +11,7 @@ use rivven_cluster::swim::{State, Swim};
 use super::{Rule, Verdict, broken};
 
 /// Remembers the view that each node has of each member.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Gossip {
     held: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.

@@ -61,7 +61,7 @@ pub enum Processed {
 }
 
 /// Remembers the records that the group has processed.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Groups {
     /// Whether the group skips the records from before its creation; `None` if there is no group.
     begins_at_end: Option<bool>,

@@ -16,7 +16,7 @@ use super::readiness::VALID;
 use super::{Rule, Verdict, broken};
 
 /// Remembers when each node was last seen at work, and the last answer.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Health {
     stepped: SortedMap<u64, Duration>,
     /// Time at which each node last led, or received a message of Raft.

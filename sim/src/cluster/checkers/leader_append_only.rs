@@ -11,7 +11,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{LogMatching, Rule, Verdict, broken};
 
 /// Remembers the role and term of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct LeaderAppendOnly {
     standings: SortedMap<u64, SoftState>,
 }

@@ -27,7 +27,7 @@ const OPENS: u32 = 2;
 const NAMES_CALLER: u8 = 7;
 
 /// The sessions, as the committed log describes them.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Leases {
     /// Latest cluster time in the log.
     time: Duration,
@@ -67,7 +67,6 @@ struct Open {
     executed: BTreeSet<u64>,
 }
 
-#[derive(Clone)]
 struct Ended {
     lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.

@@ -18,14 +18,14 @@ const WRITES_MAX: u64 = 2;
 const BEATS_MAX: u64 = 25;
 
 /// Remembers the connections of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Links {
     nodes: SortedMap<u64, NodeLinks>,
     /// Whether a survivor looks for lost nodes, to which it names only its lineage.
     pub(super) has_lost_nodes: bool,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct NodeLinks {
     /// The node that last answered at each address, and whether the link is up.
     links: SortedMap<PeerName, (NodeId, bool)>,

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the hash of each log prefix.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct LogMatching {
     logs: SortedMap<u64, HashedLog>,
     prefixes: SortedMap<Position, (u64, u64)>,
@@ -23,7 +23,7 @@ pub struct LogMatching {
 }
 
 /// A log as its terms and prefix hashes, from its snapshot on.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct HashedLog {
     /// Index of the snapshot.
     start: u64,

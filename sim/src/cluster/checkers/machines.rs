@@ -21,7 +21,7 @@ use crate::cluster::app::recorded::INJECTED;
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers the last step of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Machines {
     /// The longest election timeout; `None` if it is not known.
     lag_max: Option<Duration>,

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the metadata of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct MetadataRules {
     /// Hash of the metadata after the command at each index, and the first node that had it.
     states: SortedMap<LogIndex, (u64, u64)>,

@@ -142,7 +142,7 @@ use self::uneven_clocks::UnevenClocks;
 use crate::kit::rule::broken;
 
 /// All checkers of a run.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Checkers {
     /// Rules that are not checked, for example to see whether other rules catch the same bug.
     ignored: BTreeSet<Rule>,

@@ -7,7 +7,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the last term, commit index and applied index of each process.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Monotone {
     reached: SortedMap<u64, (Term, LogIndex, LogIndex)>,
 }

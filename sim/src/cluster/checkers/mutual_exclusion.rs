@@ -34,7 +34,7 @@ pub struct Tenure {
 }
 
 /// Remembers who has proceeded.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct MutualExclusion {
     tenures: Vec<Tenure>,
     /// Keys that their participants have removed, or tried to, each with the index of the attempt.

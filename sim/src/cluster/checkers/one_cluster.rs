@@ -15,7 +15,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::answers;
 
 /// Remembers which nodes have founded which cluster.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct OneCluster {
     /// Founders of the first cluster.
     founders: Option<VoterSet>,

@@ -15,7 +15,7 @@ use super::{Rule, Verdict, broken};
 const LAST_CONTACT: Duration = Duration::from_secs(1);
 
 /// Remembers which nodes replace which.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Procedures {
     /// The nodes that each joining node replaces.
     predecessors: SortedMap<NodeId, Vec<NodeId>>,

@@ -17,12 +17,12 @@ use super::{Rule, Verdict, broken};
 const SLACK: Duration = Duration::from_millis(5);
 
 /// Remembers the last promise of each voter.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Promises {
     voters: SortedMap<u64, Voter>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Voter {
     promised: Option<Duration>,
     /// The last read that the leader has asked it to confirm, and the time of that.

@@ -10,7 +10,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the commit index of the cluster at the start of each read.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct ReadIndexes {
     reads: SortedMap<(u64, RequestId), LogIndex>,
     /// Requests for a read index, by the node that sent them, its boot number, and their number.

@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Remembers what each node has promised to its leader.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct ReadLeases {
     /// Time at which each node last heard from the leader of each term.
     heard: SortedMap<(u64, Term), Duration>,

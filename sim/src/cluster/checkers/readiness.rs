@@ -17,7 +17,7 @@ use super::{Rule, Verdict, broken};
 pub(super) const VALID: Duration = Duration::from_secs(11);
 
 /// Remembers what each node must have caught up with.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Readiness {
     /// The commit index of the cluster over the last [`VALID`].
     commits: VecDeque<(Duration, LogIndex)>,

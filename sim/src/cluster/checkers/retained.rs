@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 const SLACK: Duration = Duration::from_secs(6);
 
 /// The retention of the topics over time.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Retained {
     /// Retention of each topic, by the version of the topic.
     said: SortedMap<TopicId, SortedMap<u32, Retention>>,

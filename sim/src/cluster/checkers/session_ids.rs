@@ -7,7 +7,7 @@ use rivven_cluster::id::LogIndex;
 use super::{Rule, Verdict, broken};
 
 /// Remembers the session IDs that clients received.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct SessionIds {
     told: BTreeSet<LogIndex>,
     /// Highest ID that was assigned before the cluster continued with one node.

@@ -18,7 +18,7 @@ use crate::cluster::app::{Application, Call, Executed, Ticket};
 use crate::kit::report::brief;
 
 /// Remembers the commands that were applied.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
     executed: SortedMap<LogIndex, Executed>,
@@ -36,7 +36,6 @@ pub struct StateMachineSafety {
 }
 
 /// The database of a survivor that was fetching its state, with which the cluster has continued.
-#[derive(Clone)]
 pub(super) struct AdoptedRows {
     /// Index up to which the rows and the survivor's log have the same commands.
     shared: LogIndex,

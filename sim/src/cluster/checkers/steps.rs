@@ -29,7 +29,7 @@ const OWN_ANSWER: &[u8] = b"\0\xf1node query";
 const BATCHING_DELAY: Duration = Duration::from_millis(2);
 
 /// Counts the work of the present step of each node.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Steps {
     /// Budget for the bytes of query results; `None` if it is not known.
     answer_bytes: Option<usize>,
@@ -38,7 +38,7 @@ pub struct Steps {
     nodes: SortedMap<u64, Step>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Step {
     /// The indexes and the first entry in memory, at the end of the previous step.
     before: Option<(Indexes, Option<LogIndex>)>,

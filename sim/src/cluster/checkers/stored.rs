@@ -19,12 +19,12 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 use super::{Rule, Verdict, broken};
 
 /// Remembers every state that each disk had or was about to have.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Stored {
     disks: SortedMap<u64, Disk>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Disk {
     /// Newest state, including the write in progress.
     newest: DiskSummary,
@@ -39,7 +39,7 @@ struct Disk {
 }
 
 /// Summary of a disk's state, used to compare states.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct DiskSummary {
     boot: BootId,
     standing: FormationState,

@@ -12,7 +12,7 @@ use rivven_cluster::partition::metadata::{Metadata, Why};
 use super::{Rule, Verdict, broken};
 
 /// Remembers the partitions that still need a leader.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Survivor {
     /// The survivor and the replicas that it has, until its metadata is checked for the first time.
     begins: Option<(u64, Holdings)>,

@@ -9,7 +9,7 @@ use crate::cluster::scenario::Scenario;
 use crate::kit::faults::{Fault, Window};
 
 /// The periods in which some clock does not run at the speed of the others.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct UnevenClocks(Vec<Range<Duration>>);
 
 impl UnevenClocks {

@@ -31,7 +31,7 @@ fn is_same((found, due): (&Change<Entry>, &Change<Entry>)) -> bool {
 }
 
 /// Remembers the changes that clients received of the keys that they watch.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Watches {
     watched: Vec<Watched>,
     /// Watches that were rejected, with their positions and the last index of the log by then.

@@ -24,7 +24,7 @@ use crate::cluster::app::names::{PROGRAMS, TOPIC, grants_of_programs};
 use crate::cluster::observe::questions::questions;
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Permissions {
     /// The policy after each committed change, with the number of requested changes that are settled by then.
     history: SortedMap<LogIndex, (Model, usize)>,
@@ -43,7 +43,7 @@ pub struct Permissions {
     pub(super) is_blind: bool,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Process {
     sender: Option<Sender>,
     commit: LogIndex,
@@ -54,7 +54,7 @@ struct Process {
     forbidden: SortedMap<(Principal, u64, u64), String>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct PendingRequest {
     sender: Sender,
     needs: Vec<RequiredPermission>,

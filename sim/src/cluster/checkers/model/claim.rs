@@ -9,7 +9,6 @@ use super::state::State;
 /// Returns whether a state explains a result, or `None` if it lacks the part in question.
 type Predicate = dyn Fn(&State) -> Option<bool> + Send + Sync;
 
-#[derive(Clone)]
 pub(crate) struct Claim {
     pub(crate) when: When,
     /// The call and its result, for a violation.

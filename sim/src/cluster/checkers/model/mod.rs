@@ -36,7 +36,6 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::scenario::conditions::Program;
 
 /// The states of one branch of the log, and the claims about them.
-#[derive(Clone)]
 pub(super) struct Model {
     program: Program,
     /// Index after which the branch begins. No earlier branch has reached it.

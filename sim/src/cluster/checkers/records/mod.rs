@@ -54,7 +54,7 @@ struct Starts {
 }
 
 /// The records of all partitions, as the checker knows them.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Records {
     /// Whether producers may send the same value twice. Only the stamp of a batch then shows that it is a duplicate.
     pub(super) has_equal_values: bool,

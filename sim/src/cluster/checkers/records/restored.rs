@@ -23,7 +23,7 @@ pub struct Restored {
 }
 
 /// What was committed when a backup began.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct CommittedAtStart {
     pub(super) index: LogIndex,
     pub(super) ends: SortedMap<PartitionId, Offset>,

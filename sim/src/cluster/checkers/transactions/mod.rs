@@ -20,7 +20,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::formats::is_account;
 
 /// The results that follow from the log, and those that state machines and clients have seen.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Transactions {
     model: Model,
     /// Indexes of the transactions on accounts, by the unique value that each one writes.

@@ -26,7 +26,7 @@ pub struct Applied {
 }
 
 /// The keys that commands without a ticket have set.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct Model {
     pub(crate) keys: Keys,
     /// All changes, in the order of the log.
