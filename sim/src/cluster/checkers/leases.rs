@@ -53,7 +53,6 @@ pub enum Renewed {
     Ends,
 }
 
-#[derive(Clone)]
 struct Open {
     owner: Option<Principal>,
     /// The restricted client that has sent the first command, while there was no owner.
