@@ -176,8 +176,10 @@ fn longest_datagram(swim: &mut Swim) -> Vec<u8> {
     while longest.is_empty() {
         swim.handle_timeout(swim.deadline().expect("a probe"));
         while let Some(output) = swim.poll() {
-            if let Output::Datagram { bytes, .. } = output {
-                longest = if bytes.len() > longest.len() { bytes } else { longest };
+            if let Output::Datagram { bytes, .. } = output
+                && bytes.len() > longest.len()
+            {
+                longest = bytes;
             }
         }
     }

@@ -253,7 +253,7 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
         world.ingress_loss_ppm.clear();
         world.run_for(seconds(20));
     }
-    let others = world.deaths(..7).chain(world.deaths(8..)).count();
+    let others = world.deaths(..).filter(|told| told.event != Event::Dead(id_of(7))).count();
     assert_eq!(others, 0, "it accuses others, and they object");
     assert!(world.run_until_done(STEP, seconds(10), is_whole).is_some());
 }

@@ -12,6 +12,7 @@ use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::MILLISECOND;
 
 impl Run {
     /// Empties the data folder of each founder that keeps the cluster from forming.
@@ -57,7 +58,7 @@ impl Run {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
-        let wall = wall_at(self.now * 1_000_000);
+        let wall = wall_at(self.now * MILLISECOND);
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
