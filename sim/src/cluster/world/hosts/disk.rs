@@ -14,9 +14,12 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::faults::NodeFaults;
 use super::pause::Turnstile;
-use super::site::Site;
+use crate::cluster::checkers::Checkers;
+use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::disk::NodeDisk;
+use crate::kit::faults::FaultKind;
 
 /// Longest pause of a node that syncs a write on its own thread, as [`run_dedicated`](rivven_cluster::driver::run_dedicated)
 /// documents it.
@@ -30,7 +33,9 @@ pub(crate) struct SimDisk {
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
     pub(super) dedicated: Option<Turnstile>,
     pub(super) latency: Stream,
-    pub(super) site: Site,
+    pub(super) shape: Shape,
+    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
+    pub(super) checkers: Arc<Mutex<Checkers>>,
     /// Operations in progress, with the time at which each one completes.
     pub(super) under_way: Vec<(Instant, Work)>,
 }
@@ -50,19 +55,26 @@ impl SimDisk {
     }
 
     fn draw_latency(&mut self) -> Duration {
-        let (least, most) = self.site.shape.write_micros;
+        let (least, most) = self.shape.write_micros;
         let mut micros = self.latency.between(least, most);
-        if self.latency.chance(1, self.site.shape.slow_write_in) {
-            micros += self.latency.below(self.site.shape.slow_write * 1000);
+        if self.latency.chance(1, self.shape.slow_write_in) {
+            micros += self.latency.below(self.shape.slow_write * 1000);
         }
-        if let Some(most) = lock(&self.site.node_faults).slow(self.host) {
+        if let Some(most) = lock(&self.node_faults).slow(self.host) {
             micros += self.latency.below(most * 1000);
         }
         Duration::from_micros(micros)
     }
 
     fn work<T>(&self, work: impl FnOnce(&mut NodeDisk) -> T) -> T {
-        self.site.use_disk(self.host, self.node, &self.disk, work)
+        let mut disk = lock(&self.disk);
+        let was_aiming = disk.disk_faults().misdirects_by.is_some();
+        let result = work(&mut disk);
+        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+            lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
+            lock(&self.checkers).suspect(self.node);
+        }
+        result
     }
 
     fn finish_later(&mut self, work: Work) {

@@ -19,7 +19,6 @@ use super::net::NetworkState;
 use crate::cluster::checkers::Checkers;
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::shape::{GOSSIP_PORT, Shape};
-use crate::cluster::world::disk::NodeDisk;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::listing::has_forgotten;
 use crate::kit::faults::{FaultKind, Host, NetworkFaults, Window};
@@ -83,7 +82,14 @@ impl Site {
         node: u64,
         hardware: &Hardware,
     ) -> Result<Durable, StorageError> {
-        let durable = self.use_disk(host, node, &hardware.disk, |disk| disk.open(&owner(node)))?;
+        let mut disk = lock(&hardware.disk);
+        let was_aiming = disk.disk_faults().misdirects_by.is_some();
+        let opened = disk.open(&owner(node));
+        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+            lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
+            lock(&self.checkers).suspect(node);
+        }
+        let durable = opened?;
         if has_forgotten(&durable) {
             lock(&self.checkers).starts_after_quarantine(node);
             reachable!(lock(&self.marks), StoreSetAside);
@@ -91,24 +97,6 @@ impl Site {
             lock(&self.checkers).started(node, &durable);
         }
         Ok(durable)
-    }
-
-    /// Calls the disk of a node, and records whether it has misdirected a write meanwhile.
-    pub(super) fn use_disk<T>(
-        &self,
-        host: u64,
-        node: u64,
-        disk: &Mutex<NodeDisk>,
-        work: impl FnOnce(&mut NodeDisk) -> T,
-    ) -> T {
-        let mut disk = lock(disk);
-        let was_aiming = disk.disk_faults().misdirects_by.is_some();
-        let result = work(&mut disk);
-        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-            lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
-            lock(&self.checkers).suspect(node);
-        }
-        result
     }
 
     /// Binds the ports of a node, and returns them with its disk and its clock. `seed` is that of the node.
@@ -131,7 +119,9 @@ impl Site {
                 disk: Arc::clone(&hardware.disk),
                 dedicated: None,
                 latency: seed.stream("disk latency", 0),
-                site: self.clone(),
+                shape: self.shape.clone(),
+                node_faults: Arc::clone(&self.node_faults),
+                checkers: Arc::clone(&self.checkers),
                 under_way: Vec::new(),
             },
             durable,

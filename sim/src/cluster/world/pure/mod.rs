@@ -24,6 +24,7 @@
 
 mod addresses;
 mod ailments;
+mod aim;
 mod backups;
 mod claims;
 mod client_state;
@@ -67,11 +68,11 @@ use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 
+use self::aim::Aim;
 use self::client_state::Client;
 use self::event::Event;
 use self::host::Host;
 use self::links::Link;
-use self::strikes::Aim;
 use super::names::Names;
 use super::phases::Phases;
 use super::roster::Roster;

@@ -1,8 +1,8 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 
 use super::World;
+use super::aim::Aim;
 use super::event::Event;
-use super::strikes::Aim;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;

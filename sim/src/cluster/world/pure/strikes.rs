@@ -10,14 +10,6 @@ use crate::cluster::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
 
-/// A fault that waits for its step.
-pub(super) struct Aim {
-    /// Index of the fault in the plan.
-    pub(super) place: usize,
-    /// Number of steps that it has let pass.
-    pub(super) passed: u64,
-}
-
 /// Returns the transition of which an output is a step.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others are ordinary work")]
 fn transition_of(output: &Output) -> Option<Transition> {

@@ -1,0 +1,9 @@
+//! The progress of a fault that waits for a step of a transition.
+
+/// A fault that waits for its step.
+pub(super) struct Aim {
+    /// Index of the fault in the plan.
+    pub(super) place: usize,
+    /// Number of steps that it has let pass.
+    pub(super) passed: u64,
+}
