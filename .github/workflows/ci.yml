@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [format, quick, processes, lint, rustdoc, api, simulations, witnesses, seeds, speed]
+        stage: [format, quick, lint, rustdoc, api, processes, simulations, witnesses, seeds, speed]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt

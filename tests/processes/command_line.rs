@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::commands::succeeds;
-use crate::support::{rivven, text};
+use crate::support::{PROGRAM, rivven, text};
 
 #[test]
 fn usage_error_exits_with_2_and_failure_with_1() {
@@ -54,7 +54,7 @@ fn a_node_runs_answers_status_and_stops_on_sigterm() {
     let out = folder.path().display().to_string();
     assert!(rivven(&["certs", "--cluster", "prod", "--out", &out, "--nodes", "1"]).status.success());
     let config = write_config(folder.path(), "prod");
-    let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+    let mut process = Command::new(PROGRAM)
         .args(["run", "--config", &config])
         .stdout(std::process::Stdio::piped())
         .spawn()

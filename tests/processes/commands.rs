@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use crate::support::ports::free_address;
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::support::{Nodes, PATIENCE, PROGRAM, rivven, text};
 use crate::waiting::until;
 
 impl Nodes {
@@ -51,7 +51,7 @@ pub fn succeeded(output: &Output) -> String {
 
 /// Runs a command with these bytes as its input, and waits until it ends.
 pub fn with_input(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>, input: &[u8]) -> Output {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+    let mut process = Command::new(PROGRAM)
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -82,7 +82,7 @@ impl Drop for Beside {
 
 impl Beside {
     pub fn start(arguments: &[&str]) -> Beside {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+        let mut process = Command::new(PROGRAM)
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -16,10 +16,12 @@ use rivven_cluster::id::PeerName;
 use rivven_cluster::kv::Range;
 use tempfile::TempDir;
 
+use crate::support::PROGRAM;
 use crate::tcp_client;
 
 /// Maximum duration of a test.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// The examples are built beside this binary, which need not be [`PROGRAM`].
 const BINARY: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 /// The example, and the one of release 0.1.3, which drives `Node`.
 const TCP_NODES: [&str; 2] = ["tcp_node", "released_tcp_node"];
@@ -172,7 +174,7 @@ fn swim_node_members_meet_and_report_a_killed_member_dead() {
     let mut members = Processes::new("swim_node");
     let directory = members.directory.path().display().to_string();
     let certs = ["certs", "--cluster", "demo", "--nodes", "1,2", "--out", &directory];
-    let output = Command::new(BINARY).args(certs).output().expect("the binary runs");
+    let output = Command::new(PROGRAM).args(certs).output().expect("the binary runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     let (first, second) = (members.address(1), members.address(2));
@@ -214,7 +216,7 @@ fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
     };
     let example = Path::new(BINARY).with_file_name("examples/disk_store");
     let store = |node, arguments: &[&str]| run(&example, &[&[directory(node).as_str()], arguments].concat());
-    let stock = |arguments: &[&str]| run(Path::new(BINARY), arguments);
+    let stock = |arguments: &[&str]| run(Path::new(PROGRAM), arguments);
     let config = |node| format!("{}/node.yaml", directory(node));
     let start = |nodes: &mut Processes, node| {
         nodes.start(node, [directory(node), "run".to_owned()]);

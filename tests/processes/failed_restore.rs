@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::commands::{prepare_node, succeeded, succeeds, with_input};
 use crate::support::ports::free_address;
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, PROGRAM, rivven, text};
 use crate::waiting::until;
 
 /// The files of a cluster whose only node has stopped, and its backups `whole` and `cut`.
@@ -92,7 +92,7 @@ fn node_does_not_start_after_a_truncated_stream_or_a_killed_restore() {
     let cut = fs::read(site.path("cut")).unwrap();
     assert!(!with_input([&restore[..], &[&truncated]].concat(), &cut).status.success());
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    let mut command = Command::new(PROGRAM);
     let mut process = command.args(restore).arg(&killed).stdin(Stdio::piped()).spawn().unwrap();
     process.stdin.as_mut().unwrap().write_all(&cut[..4]).unwrap();
     until("the marker", || Path::new(&site.path("killed/data/restore.begun")).exists().then_some(()));

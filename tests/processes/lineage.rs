@@ -12,7 +12,7 @@ use rivven_cluster::time::Instant;
 use serde_json::Value;
 
 use crate::commands::succeeds;
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::support::{Nodes, PATIENCE, PROGRAM, rivven, text};
 use crate::waiting::{retry, until, until_json};
 
 /// Directories `n1` to `n4`, each with its own port.
@@ -48,7 +48,7 @@ impl Site {
     }
 
     fn spawn(&mut self, node: u64) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+        let mut command = Command::new(PROGRAM);
         let process = command.args(["run", "--config", &self.config(node)]).stdout(Stdio::null()).spawn();
         self.0.processes.insert(node, process.unwrap());
     }

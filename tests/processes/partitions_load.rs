@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::commands::succeeded;
-use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::support::{Nodes, PATIENCE, PROGRAM, rivven, text};
 
 const FENCE_DELAY: Duration = Duration::from_millis(2000);
 /// Time without a heartbeat after which a node is fenced, whatever gossip reports about it.
@@ -289,8 +289,7 @@ fn producers_lose_nothing_while_nodes_join_drain_and_crash() {
 /// Starts a node that ignores SIGXFSZ. A write beyond the limit of the file size then fails, as on a full disk.
 #[cfg(target_os = "linux")]
 fn run_on_a_small_disk(nodes: &mut Nodes, node: u64) {
-    let program = env!("CARGO_BIN_EXE_rivven-cluster");
-    let line = format!("trap '' XFSZ; exec {program} run --config {}", nodes.config(node));
+    let line = format!("trap '' XFSZ; exec {PROGRAM} run --config {}", nodes.config(node));
     let process = Command::new("sh").args(["-c", &line]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     nodes.processes.insert(node, process.expect("a shell runs"));
 }

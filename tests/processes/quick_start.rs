@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::PROGRAM;
+
 #[test]
 fn quick_start_prints_what_the_manual_shows() {
     // The ports are fixed, so each test process takes a loopback address of its own.
@@ -10,7 +12,7 @@ fn quick_start_prints_what_the_manual_shows() {
     let host = format!("127.{}.{middle}.{low}", high | 128);
     let page = include_str!("../../docs/quick-start.md").replace("127.0.0.1", &host);
     let last_block = |fence: &str| page.rsplit_once(fence).unwrap().1.split_once("```").unwrap().0;
-    let directory = Path::new(env!("CARGO_BIN_EXE_rivven-cluster")).parent().unwrap();
+    let directory = Path::new(PROGRAM).parent().unwrap();
     let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
 
     let output = Command::new("timeout")

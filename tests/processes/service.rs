@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 
 use crate::commands::{certs, prepare_node, send_signal, succeeds};
-use crate::support::{PATIENCE, rivven, text};
+use crate::support::{PATIENCE, PROGRAM, rivven, text};
 use crate::waiting::{retry, until_json};
 
 /// A node process, which is its own cluster.
@@ -84,7 +84,7 @@ impl Service {
     fn start(&mut self, limits: &str) {
         let run = format!("{limits}\nexec \"$0\" run --config \"$1\"");
         let process = Command::new("sh")
-            .args(["-c", &run, env!("CARGO_BIN_EXE_rivven-cluster"), &self.config()])
+            .args(["-c", &run, PROGRAM, &self.config()])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn();
@@ -239,7 +239,7 @@ fn certificates_are_reloaded_when_their_files_change() {
 #[test]
 fn node_keeps_running_while_its_output_is_not_read() {
     let service = Service::new("");
-    let mut node = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    let mut node = Command::new(PROGRAM);
     let node = node.args(["run", "--config", &service.config()]).env("RUST_LOG", "trace");
     let mut node = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
     for number in 0..20 {

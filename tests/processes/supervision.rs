@@ -11,7 +11,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use crate::commands::{prepare_node, send_signal, succeeds};
 use crate::support::ports::free_address;
-use crate::support::{PATIENCE, rivven, text};
+use crate::support::{PATIENCE, PROGRAM, rivven, text};
 use crate::waiting::until;
 
 /// A folder with the file of a node, and the processes that use it.
@@ -38,7 +38,7 @@ impl Service {
     }
 
     fn run(&mut self, notify: Option<&str>) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+        let mut command = Command::new(PROGRAM);
         command.args(["run", "--config", &self.config()]);
         if let Some(socket) = notify {
             command.env("NOTIFY_SOCKET", socket).env("WATCHDOG_USEC", "200000");
@@ -121,7 +121,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
 /// Lets the node wait for a file descriptor while it saves a snapshot. Returns its former limit.
 fn starve_of_descriptors(service: &mut Service) -> Rlimit {
     let log = service.folder.path().join("log");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    let mut command = Command::new(PROGRAM);
     command.args(["run", "--config", &service.config()]).stdout(Stdio::null());
     command.stderr(std::fs::File::create(&log).expect("a writable folder"));
     service.processes.push(command.spawn().expect("it runs"));
@@ -130,7 +130,7 @@ fn starve_of_descriptors(service: &mut Service) -> Rlimit {
     let none = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
     let node = Pid::from_child(&service.processes[0]);
     let former = prlimit(Some(node), Resource::Nofile, none).expect("it is our process");
-    let mut snapshot = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
+    let mut snapshot = Command::new(PROGRAM);
     service.start(snapshot.args(["snapshot", "--config", &service.config()]));
     until("a warning", || std::fs::read_to_string(&log).ok().filter(|log| log.contains("ulimit -n")));
     former
@@ -202,7 +202,7 @@ fn command_running_as_pid_1_terminates_on_a_signal() {
     service.run(None);
     until("a leader", || service.get("/ready").filter(|(code, _)| code.contains("200")));
     let mut container = Command::new("unshare");
-    container.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_rivven-cluster"), "kv", "watch"]);
+    container.args(["--pid", "--fork", "--kill-child", PROGRAM, "kv", "watch"]);
     container.args(["--prefix", "a", "--config", &service.config()]);
     service.start(&mut container);
     let unshare = service.processes[1].id().to_string();

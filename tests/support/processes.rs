@@ -9,6 +9,12 @@ pub mod ports;
 
 use self::ports::free_address;
 
+/// The binary under test. CI names an optimized one, because several unoptimized clusters starve each other of CPU time.
+pub const PROGRAM: &str = match option_env!("RIVVEN_PROGRAM") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_rivven-cluster"),
+};
+
 /// Maximum time to wait for any condition.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -33,7 +39,7 @@ impl Drop for Nodes {
 
 /// Runs the program, and waits until it ends.
 pub fn rivven(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rivven-cluster")).args(arguments).output().expect("the program runs")
+    Command::new(PROGRAM).args(arguments).output().expect("the program runs")
 }
 
 /// Returns the output of the program as text.
@@ -94,7 +100,7 @@ impl Nodes {
 
     /// Starts the process of a node.
     pub fn run(&mut self, node: u64) {
-        let process = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+        let process = Command::new(PROGRAM)
             .args(["run", "--config", &self.config(node)])
             .stdout(Stdio::null())
             .spawn()

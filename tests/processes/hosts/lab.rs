@@ -13,6 +13,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::names::{NameServer, Names};
 use crate::commands::send_signal;
+use crate::support::PROGRAM;
 pub use crate::waiting::until;
 
 /// Port of all nodes.
@@ -163,7 +164,7 @@ fn inside<T: Send>(machine: &Machine, work: impl FnOnce() -> T + Send) -> T {
 }
 
 fn rivven() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+    Command::new(PROGRAM)
 }
 
 /// A machine, with at most one node.
@@ -180,7 +181,7 @@ impl Host {
     fn in_data(&self, arguments: &[&str]) -> Command {
         fs::create_dir_all(self.volume()).expect("a writable folder");
         let mut command = self.machine.command("env");
-        command.arg("-C").arg(self.volume()).arg(env!("CARGO_BIN_EXE_rivven-cluster")).args(arguments);
+        command.arg("-C").arg(self.volume()).arg(PROGRAM).args(arguments);
         command
     }
 
@@ -251,7 +252,7 @@ impl Host {
             let file = File::options().create(true).append(true).open(path).expect("a writable folder");
             if is_read { Stdio::from(file) } else { Stdio::piped() }
         };
-        let mut command = self.machine.command(env!("CARGO_BIN_EXE_rivven-cluster"));
+        let mut command = self.machine.command(PROGRAM);
         command.args(["run", "--config"]).arg(self.config()).stdout(output()).stderr(output());
         command.env("RUST_LOG", if is_read { "info" } else { "trace" });
         self.node = Some(command.spawn().expect("it runs"));
@@ -266,7 +267,7 @@ impl Host {
 
     /// Runs a command on this machine, with the file of its node.
     pub fn rivven(&self, arguments: &[&str]) -> Output {
-        let mut command = self.machine.command(env!("CARGO_BIN_EXE_rivven-cluster"));
+        let mut command = self.machine.command(PROGRAM);
         command.args(arguments).arg("--config").arg(self.config()).output().expect("it runs")
     }
 

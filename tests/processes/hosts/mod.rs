@@ -13,6 +13,7 @@ use std::time::Duration;
 use self::lab::{Host, Lab, copy, until};
 
 use crate::commands::succeeded;
+use crate::support::PROGRAM;
 
 /// Three machines whose nodes list each other. Node N has the address 10.77.0.1N.
 fn three(lab: &Lab) -> [Host; 3] {
@@ -122,7 +123,7 @@ fn ca_is_rotated_while_the_nodes_run() {
     hosts[0].leader();
     let (live, new) = (lab.folder.path().join("certs"), lab.folder.path().join("new"));
     let out = new.display().to_string();
-    let made = std::process::Command::new(env!("CARGO_BIN_EXE_rivven-cluster"))
+    let made = std::process::Command::new(PROGRAM)
         .args(["certs", "--cluster", "demo", "--nodes", "1,2,3", "--out", &out])
         .output();
     assert!(made.expect("it runs").status.success());

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::lock_holders::counter::Counter;
 use crate::lock_holders::{POLL, signal};
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, PROGRAM};
 
 /// Lifetime of the leases. It is the shortest one that a session can have.
 const LEASE: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ impl Holder {
         if let Some(config) = &self.script {
             command = Command::new("sh");
             command.args(["-c", SCRIPT]).env("CONFIG", config).env("WORKER", &itself).env("WORK", TEST);
-            command.env("RIVVEN", env!("CARGO_BIN_EXE_rivven-cluster")).stderr(Stdio::null());
+            command.env("RIVVEN", PROGRAM).stderr(Stdio::null());
         }
         command
             .env(HOLDER, serde_json::to_string(self).unwrap())

@@ -7,9 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::commands::succeeds;
 use crate::partitions_cli::{PARTITIONING, active, fed};
-use crate::support::{Nodes, rivven, text};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_rivven-cluster");
+use crate::support::{Nodes, PROGRAM, rivven, text};
 
 impl Nodes {
     pub fn path(&self, name: &str) -> String {

@@ -8,7 +8,7 @@ use rivven_cluster::rng::Seed;
 use serde_json::{Value, json};
 
 use crate::partitions_cli::{PARTITIONING, active, fed};
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, PROGRAM, rivven, text};
 
 /// Number of records that are copied.
 const RECORDS: usize = 5000;
@@ -84,7 +84,7 @@ fn each_unwritten_line_is_reported_and_a_closed_pipe_is_not_an_error() {
         "$0" consume orders --config "$1" | od -An -c | head -3; echo "exit codes ${PIPESTATUS[*]}"
     "#;
     let output = Command::new("bash")
-        .args(["-c", script, env!("CARGO_BIN_EXE_rivven-cluster"), &nodes.config(1)])
+        .args(["-c", script, PROGRAM, &nodes.config(1)])
         .arg(folder.join("lines"))
         .stderr(Stdio::piped())
         .output()

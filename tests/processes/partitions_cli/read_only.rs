@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::partitions_cli::{active, fed};
-use crate::support::Nodes;
+use crate::support::{Nodes, PROGRAM};
 
 /// Runs `inspect`, `verify` and `backup` on the folder `$1`, and writes the backup to `$2`.
 const LOOK: &str = r#"
@@ -32,7 +32,7 @@ fn stopped_node() -> Nodes {
 fn run(shell: &[&str], script: &str, folder: &Path, out: &Path) -> std::process::Output {
     let mut command = Command::new(shell[0]);
     command.args(&shell[1..]).args(["-c", script, "sh"]).arg(folder).arg(out);
-    command.env("PROGRAM", env!("CARGO_BIN_EXE_rivven-cluster")).output().unwrap()
+    command.env("PROGRAM", PROGRAM).output().unwrap()
 }
 
 fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {

@@ -14,10 +14,8 @@ use rivven_cluster::config::ClientFile;
 
 use crate::commands::succeeded;
 use crate::partitions_cli::{PARTITIONING, active, fed};
-use crate::support::{Nodes, rivven, text};
+use crate::support::{Nodes, PROGRAM, rivven, text};
 use crate::waiting::{retry, until};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 
 /// Nodes whose logs are in files, and commands that run in their directory.
 struct Site(Nodes);
