@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Caller, Members, Part, Rejection};
+use rivven_cluster::node::{Caller, Members, Part};
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Outcome};
 use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::Step;
@@ -19,25 +19,28 @@ use crate::kit::faults::{Fault, Window};
 /// Interval between the requests.
 const INTERVAL: Duration = Duration::from_millis(150);
 
-/// Requests the change of a fault until it is done or the fault ends. The removal of several voters is requested until it is
-/// done, or until the healed cluster refuses it because it would lose records.
+/// Requests the change of a fault until it is done or the fault ends.
+///
+/// The removal of several voters is requested until the cluster has settled: a plan may yet move the last copy of a partition.
 pub(super) async fn request(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
-    let (client, mut ends) = (actor.open(Caller::Operator), window.ends);
     if let Fault::JointRemoval { nodes } = &window.fault {
         actor.report(WorkloadEvent::Removes(nodes.clone()));
-        ends = u64::MAX;
+        actor.before(Phase::Settled, repeat(&actor, &window, u64::MAX)).await;
+    } else {
+        repeat(&actor, &window, window.ends).await;
     }
-    while actor.millis_elapsed() < ends {
+}
+
+async fn repeat(actor: &Actor, window: &Window, until: u64) {
+    let client = actor.open(Caller::Operator);
+    while actor.millis_elapsed() < until {
         if window.fault == Fault::Reassignments {
-            reassign(&actor, &client, &window).await;
-            continue;
-        }
-        let is_over = actor.is_over();
-        match ask(&client, &window.fault).await {
-            Ok(true) => return actor.count(&window),
-            Err(ClientError::Rejected(Rejection::OnlyCopy(_))) if is_over => return,
-            Ok(false) | Err(_) => sleep(INTERVAL).await,
+            reassign(actor, &client, window).await;
+        } else if ask(&client, &window.fault).await == Ok(true) {
+            return actor.count(window);
+        } else {
+            sleep(INTERVAL).await;
         }
     }
 }
