@@ -10,6 +10,7 @@ use crate::base::id::{BootId, LogIndex, NodeEpoch, RequestId, Term, Token};
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, Proposal, Release, Termination};
 use crate::node::Node;
+use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::StateMessage;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::tests::{
@@ -228,6 +229,23 @@ fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
         core.state.audits.begin(&mut core.cx, core.host.freeze(), None);
         node.core_mut().handle_audited(None);
         assert_eq!(node.core.state.snapshots.task.is_some(), unreadable.is_none());
+    }
+}
+
+#[test]
+fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
+    for is_replaced in [false, true] {
+        let mut node = leader();
+        catch_up(&mut node);
+        let last = node.indexes().unwrap().last;
+        let core = node.core_mut();
+        core.state.audits.begin(&mut core.cx, core.host.freeze(), None);
+        if is_replaced {
+            core.state.audits.handle_restored(&mut core.cx);
+        }
+        node.core_mut().handle_audited(Some(StateDigest { hash: Some(7), length: 0, row_bytes: 0 }));
+        settle(&mut node);
+        assert_eq!(node.indexes().unwrap().last, if is_replaced { last } else { last.next() });
     }
 }
 
