@@ -231,3 +231,8 @@ fn moves_and_followers_pass_damaged_records_of_their_leader() {
 fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
     assert_eq!(rivven_sim::world::run(&regression("two-wrong-clocks"), Options::default()).violation, None);
 }
+
+#[test]
+fn cluster_forms_once_a_founder_that_was_damaged_in_its_bootstrap_is_emptied() {
+    assert_eq!(rivven_sim::world::run(&regression("damaged-founder"), Options::default()).violation, None);
+}

@@ -109,7 +109,9 @@ impl Checkers {
     /// Returns the founders whose disk was damaged before the cluster had formed, once that is overdue. Their refusal
     /// advises to empty the data folder.
     pub fn stuck_founders(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
-        if now < shape.faults_until + FORMING_TIME || self.formation.has_formed() {
+        // The write that forms a cluster can fail, and the only disk that has it can be damaged.
+        let exists = self.latest_leader.1 != 0 || (1..=shape.founders()).any(|node| self.is_member(node));
+        if now < shape.faults_until + FORMING_TIME || exists {
             return Vec::new();
         }
         let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.has_set_aside(*node)).collect();
