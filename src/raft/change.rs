@@ -158,12 +158,13 @@ impl Raft {
 
     /// Transfers leadership: `to` must campaign as soon as it has the whole log (Raft thesis §3.10).
     ///
-    /// The transfer is aborted after one election timeout. Until then the leader appends nothing and asks no
-    /// other voter, because two voters that were asked would depose each other.
+    /// Until the transfer times out, the leader appends nothing and asks no other voter, because two voters that
+    /// were asked would depose each other.
     pub(super) fn handle_hand_over(&mut self, to: NodeId) {
         let leads = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
         if leads && to != self.id() && self.membership().is_voter(to) {
             self.raw.transfer_leader(to.value());
+            self.clock.note_transfer();
         }
     }
 

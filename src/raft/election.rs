@@ -24,6 +24,10 @@
 //! *Slow disks.* An election takes two syncs in a row, that of the candidate and that of a voter. If they take longer than
 //! a timeout, each campaign would be overtaken by the next. So a node without a leader does not campaign while its term
 //! or vote is being written, nor for two to four times as long afterwards.
+//!
+//! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
+//! then. The leader would append again, so the successor would depose it, and yet lose the election. So a transfer
+//! whose successor has the whole log lasts for a second timeout, and for the longest sync if the successor is silent.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -51,6 +55,7 @@ pub(super) struct ClockImage {
     timeout: usize,
     ticked_until: Instant,
     sync: BallotSync,
+    transfer_began: Instant,
     round: HeartbeatRound,
 }
 
@@ -66,9 +71,10 @@ struct BallotSync {
 impl ClockImage {
     /// Restores the clock. `raw` must have the same term, role and leader as when the image was taken.
     pub(super) fn restore(self, raw: &mut RawNode<Log>) -> ElectionClock {
-        let ClockImage { stream, range, timeout, ticked_until, sync, round } = self;
+        let ClockImage { stream, range, timeout, ticked_until, sync, transfer_began, round } = self;
+        let drawn_for = standing(raw);
         let mut clock =
-            ElectionClock { stream, range, timeout, drawn_for: standing(raw), ticked_until, sync, round };
+            ElectionClock { stream, range, timeout, drawn_for, ticked_until, sync, transfer_began, round };
         clock.settle(raw);
         clock
     }
@@ -87,6 +93,8 @@ pub(super) struct ElectionClock {
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
     sync: BallotSync,
+    /// Time of the tick before the last leadership transfer.
+    transfer_began: Instant,
     pub(super) round: HeartbeatRound,
 }
 
@@ -100,9 +108,16 @@ impl ElectionClock {
     ) -> ElectionClock {
         let stream = seed.stream("raft election timeout", 0);
         let drawn_for = standing(raw);
-        let (sync, round) = Default::default();
-        let mut clock =
-            ElectionClock { stream, range, timeout: 0, drawn_for, ticked_until: now, sync, round };
+        let mut clock = ElectionClock {
+            stream,
+            range,
+            timeout: 0,
+            drawn_for,
+            ticked_until: now,
+            sync: BallotSync::default(),
+            transfer_began: now,
+            round: HeartbeatRound::default(),
+        };
         clock.draw(raw);
         clock
     }
@@ -115,6 +130,7 @@ impl ElectionClock {
             timeout: self.timeout,
             ticked_until: self.ticked_until,
             sync: self.sync,
+            transfer_began: self.transfer_began,
             round: self.round.clone(),
         }
     }
@@ -137,6 +153,21 @@ impl ElectionClock {
         let is_writing =
             self.sync.began.is_some_and(|began| now < began + ticks(self.range.end * SYNC_TIMEOUTS_MAX));
         raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.sync.awaited_until)
+    }
+
+    /// Records that this leader begins to transfer its leadership.
+    pub(super) fn note_transfer(&mut self) {
+        self.transfer_began = self.ticked_until;
+    }
+
+    /// Returns the successor of a transfer, if it was told to campaign and may be doing so.
+    fn campaigning_successor(&self, raw: &RawNode<Log>) -> Option<u64> {
+        let successor = raw.raft.lead_transferee?;
+        let progress = raw.raft.prs().get(successor)?;
+        let was_told = progress.matched == raw.raft.raft_log.last_index();
+        let limit =
+            if progress.recent_active { self.range.start * 2 } else { self.range.end * SYNC_TIMEOUTS_MAX };
+        (was_told && self.ticked_until < self.transfer_began + ticks(limit)).then_some(successor)
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
@@ -248,7 +279,11 @@ impl ElectionClock {
             raw.raft.election_elapsed += 1;
             return;
         }
+        let successor = self.campaigning_successor(raw);
         raw.tick();
+        if raw.raft.state == StateRole::Leader && successor.is_some() {
+            raw.raft.lead_transferee = successor;
+        }
         if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {
             self.round = HeartbeatRound::default();
         }

@@ -193,6 +193,25 @@ fn wait_for_heartbeat(raft: &mut Raft) -> u128 {
 }
 
 #[test]
+fn transfer_waits_longer_for_a_successor_that_may_be_campaigning() {
+    for (has_log, responders, millis) in
+        [(false, &[2, 3][..], 500), (true, &[2, 3], 1000), (true, &[2], 2000)]
+    {
+        let mut raft = leader();
+        if has_log {
+            replicate(&mut raft);
+        }
+        raft.handle(Instant::ORIGIN, Input::HandOver(node(3)));
+        while raft.is_handing_over() {
+            answer_heartbeat(&mut raft, responders);
+            raft.handle_timeout(raft.deadline().unwrap());
+        }
+        assert_eq!(raft.standing().role, Role::Leader);
+        assert_eq!(raft.now, Instant::ORIGIN + Duration::from_millis(millis), "{responders:?}");
+    }
+}
+
+#[test]
 fn heartbeat_is_postponed_only_after_all_followers_have_answered() {
     let mut raft = leader();
     replicate(&mut raft);
