@@ -125,11 +125,7 @@ impl<A: Application> World<A> {
 
     /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
     fn is_handing_over(&self) -> bool {
-        self.scenario.faults.iter().any(|window| {
-            let until = window.ends + 4 * self.scenario.shape.election_max;
-            window.fault.kind() == FaultKind::HandOver
-                && (window.begins..until).contains(&(self.now / MILLISECOND))
-        })
+        self.now < self.transferred_at + 4 * self.scenario.shape.election_max * MILLISECOND
     }
 
     fn judge_ailment(&self, host: u64, what: Ailment) -> Result<(), String> {

@@ -156,6 +156,8 @@ pub struct World<A: Application> {
     aims: Vec<Aim>,
     /// Time of the last election.
     elected_at: u64,
+    /// Time at which an operator last requested a leadership transfer.
+    transferred_at: u64,
     arrivals: Arrivals,
     checkers: Checkers,
     history: History,
@@ -208,6 +210,7 @@ impl<A: Application> World<A> {
             ailment: None,
             aims: Vec::new(),
             elected_at: 0,
+            transferred_at: 0,
             app,
             seed,
             now: 0,

@@ -2,7 +2,7 @@
 
 use rivven_cluster::id::Term;
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Event as NodeEvent, Input, Output};
+use rivven_cluster::node::{Caller, Event as NodeEvent, Input, Output, Request};
 use rivven_cluster::raft::Role;
 use rivven_cluster::swim;
 
@@ -45,6 +45,9 @@ impl<A: Application> World<A> {
         let (at, host) = (self.now, &mut self.hosts[place(node)]);
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
+        if matches!(input, Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }) {
+            self.transferred_at = at;
+        }
         self.checkers.input(self.roster.id(node), &input);
         self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input: &input });
         process.handle(now, input);
