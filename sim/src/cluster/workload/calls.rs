@@ -130,19 +130,23 @@ impl Actor {
     }
 }
 
+/// Checks for a denial that programs provoke. They send what only a later version of the state machine understands, and
+/// end sessions from below feature level 5. The rule for access checks that such a session really has no owner.
+fn is_provoked(error: &str) -> bool {
+    error.contains("cannot decode the request") || error.contains("has no owner")
+}
+
 impl CallError for ClientError {
     fn access(&self) -> AccessSignal {
-        // Programs also send what only a later version of the state machine understands, and end sessions from below
-        // feature level 5. The rule for access checks that such a session really has no owner.
-        let is_answer = ["cannot decode", "has no owner"].iter().any(|it| self.to_string().contains(it));
-        AccessSignal::new(self.denial().filter(|_| !is_answer), matches!(self, ClientError::Unknown(_)))
+        let denial = if is_provoked(&self.to_string()) { None } else { self.denial() };
+        AccessSignal::new(denial, matches!(self, ClientError::Unknown(_)))
     }
 
     fn is_outage(&self) -> bool {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
         if let ClientError::Unknown(last) = self {
-            // The retry of a lost attempt was answered. The client only cannot know that each attempt was forbidden.
-            return !last.ends_with(&Rejection::Forbidden.to_string());
+            // The retry of a lost attempt was answered. The client only cannot know that each attempt was refused.
+            return !is_provoked(last) && !last.ends_with(&Rejection::Forbidden.to_string());
         }
         matches!(
             self,
