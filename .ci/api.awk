@@ -1,4 +1,4 @@
-# Lists the members of a type under each of its paths, including aliases. cargo-public-api lists them only under the shortest
+# Lists the members of a type under each of its paths, including aliases. The crate public-api lists them only under the shortest
 # path, so a new re-export would remove released paths from its output. Pass that output twice.
 
 function first_path(line) {
