@@ -114,7 +114,7 @@ impl Checkers {
         if now < shape.faults_until + FORMING_TIME || exists {
             return Vec::new();
         }
-        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.has_set_aside(*node)).collect();
+        let stuck: Vec<u64> = (1..=shape.founders()).filter(|node| self.set_aside.contains(node)).collect();
         if !stuck.is_empty() {
             self.disturbed(Exemption::FounderMissing, now);
         }

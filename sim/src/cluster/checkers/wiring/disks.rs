@@ -58,11 +58,6 @@ impl Checkers {
         }
     }
 
-    /// Checks whether `node` has set its damaged store aside.
-    pub fn has_set_aside(&self, node: u64) -> bool {
-        self.set_aside.contains(&node)
-    }
-
     /// Records that the disk of `node` may have lost or changed data without an error.
     pub fn suspect(&mut self, node: u64) {
         self.exempt(Exemption::DamagedNodeExcused);
