@@ -356,6 +356,8 @@ async fn cleanup_of_a_released_barrier_ends_with_the_lease() {
     }
     // Only the key that marks the barrier as open is left.
     until_queued(&client, 1).await;
+    // A follower can show the removal before the leader's reply has arrived. The reply to a later write follows that one.
+    client.put("later", "").await.expect("a majority is up");
     cluster.isolate(follower).await.expect("a leader");
     assert_eq!(soon(releases).await, Ok(()));
 }
