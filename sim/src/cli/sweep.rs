@@ -65,7 +65,7 @@ pub struct Selection {
 impl Selection {
     /// Returns the order for a number of seeds.
     pub fn order(&self, seeds: u64) -> Result<Order, String> {
-        super::seed_range(self.from, 1)?;
+        super::seed_range(self.from, seeds.min(1))?;
         self.variation.check()?;
         let world = self.variation.world();
         if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {

@@ -234,5 +234,7 @@ fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
 
 #[test]
 fn cluster_forms_once_a_founder_that_was_damaged_in_its_bootstrap_is_emptied() {
-    assert_eq!(rivven_sim::world::run(&regression("damaged-founder"), Options::default()).violation, None);
+    let report = rivven_sim::world::run(&regression("damaged-founder"), Options::default());
+    assert_eq!(report.violation, None);
+    assert_eq!(report.tally.exempted(Exemption::FounderMissing).runs, 1);
 }
