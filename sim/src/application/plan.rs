@@ -179,10 +179,6 @@ impl Shrink for Plan {
     fn faults_mut(&mut self) -> &mut Vec<Window> {
         &mut self.faults
     }
-
-    fn is_within_budget(&self) -> bool {
-        true
-    }
 }
 
 #[cfg(test)]

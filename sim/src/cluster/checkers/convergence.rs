@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
+use rivven_cluster::partition::controller;
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
@@ -102,6 +104,14 @@ impl Checkers {
     pub(crate) fn reassignment_progress(&self) -> u64 {
         newest_metadata(&self.copies, &self.metadata)
             .map_or(0, |metadata| self.records.reassignment_progress(metadata))
+    }
+
+    /// Lets the controller wait for a lost node before it cancels a plan, and as long again before the next one.
+    pub(crate) fn await_plan(&mut self, shape: &Shape, now: u64) {
+        let patience = saturating_u64(controller::Settings::default().plan_patience.as_millis());
+        if shape.has_defaults && self.metadata.awaits_plan(&self.removed().collect()) {
+            self.disturbed(Exemption::PlanWaits, now.min(shape.work_until + 2 * patience));
+        }
     }
 
     /// Describes a voter that should lead instead of the leader, in a run without faults.

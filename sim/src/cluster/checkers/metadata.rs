@@ -108,6 +108,13 @@ impl MetadataRules {
         self.newest.as_ref().map(|(_, metadata)| metadata)
     }
 
+    /// Checks whether a plan is active, or needed, while a node is lost. `gone` are the removed nodes.
+    pub(crate) fn awaits_plan(&self, gone: &BTreeSet<u64>) -> bool {
+        let Some(metadata) = self.newest().filter(|it| it.last_plan().is_some()) else { return false };
+        let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
+        lacks_node && (metadata.plan().is_some() || kept(metadata, gone).is_some())
+    }
+
     /// Returns a description of what is missing at the end of the run. `members` are the running nodes, and `gone`
     /// are the nodes that were removed from the cluster.
     pub fn unsettled(&self, members: &BTreeSet<u64>, gone: impl IntoIterator<Item = u64>) -> Option<String> {

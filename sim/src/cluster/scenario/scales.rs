@@ -102,10 +102,7 @@ impl Shape {
             self.gossip_period = saturating_u64(swim::Timing::LAN.period.as_millis());
         }
         if self.beat_interval > 0 {
-            let settings = controller::Settings::default();
-            self.beat_interval = saturating_u64(settings.beat_interval.as_millis());
-            // The controller waits this long before it cancels a plan that needs a lost node, and again before the next one.
-            self.ends += 2 * saturating_u64(settings.plan_patience.as_millis());
+            self.beat_interval = saturating_u64(controller::Settings::default().beat_interval.as_millis());
         }
     }
 }

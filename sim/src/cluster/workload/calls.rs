@@ -84,14 +84,7 @@ impl Actor {
                 result.as_ref().err().filter(|error| error.is_outage() || signal == AccessSignal::Denied);
             let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));
             if !self.has_crashed.load(Ordering::Relaxed) {
-                let may_follow_suspension = signal != AccessSignal::None;
-                self.report(WorkloadEvent::Called(CallReport {
-                    began,
-                    node: self.node,
-                    needs,
-                    failure,
-                    may_follow_suspension,
-                }));
+                self.report_outcome(began, needs, failure, signal != AccessSignal::None);
             }
             result
         }
@@ -99,14 +92,12 @@ impl Actor {
 
     /// Reports whether something that began at this time, in nanoseconds, was lost or has an unknown outcome.
     pub(super) fn report_call(&self, began: u64, needs: Needs, failure: Option<String>) {
-        let may_follow_suspension = self.client.is_some();
-        self.report(WorkloadEvent::Called(CallReport {
-            began,
-            node: self.node,
-            needs,
-            failure,
-            may_follow_suspension,
-        }));
+        self.report_outcome(began, needs, failure, self.client.is_some());
+    }
+
+    fn report_outcome(&self, began: u64, needs: Needs, failure: Option<String>, may_follow_suspension: bool) {
+        let report = CallReport { began, node: self.node, needs, failure, may_follow_suspension };
+        self.report(WorkloadEvent::Called(report));
     }
 
     /// Makes a call whose answer the program does not need. The checkers find its effect in the log.

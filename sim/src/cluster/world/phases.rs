@@ -158,6 +158,7 @@ impl Phases {
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
             checkers.disturbed(Exemption::SlowProgress, advanced.max(delayed));
+            checkers.await_plan(shape, now);
         }
         let is_late = now >= shape.ends.max(checkers.recovery.deadline());
         if is_late {

@@ -149,11 +149,6 @@ impl Shrink for Scenario {
     fn faults_mut(&mut self) -> &mut Vec<Window> {
         &mut self.faults
     }
-
-    /// Returns true, because no fault in [`KINDS`] destroys durable records.
-    fn is_within_budget(&self) -> bool {
-        true
-    }
 }
 
 fn without_a_node(scenario: &Scenario) -> Option<Scenario> {

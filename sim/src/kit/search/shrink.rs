@@ -34,8 +34,10 @@ pub trait Shrink: Clone + PartialEq + 'static {
     /// Returns a mutable reference to the fault plan.
     fn faults_mut(&mut self) -> &mut Vec<Window>;
 
-    /// Returns `true` if the protocol is expected to tolerate the faults.
-    fn is_within_budget(&self) -> bool;
+    /// Returns `true` if the protocol is expected to tolerate the faults. Only faults that destroy data have a budget.
+    fn is_within_budget(&self) -> bool {
+        true
+    }
 }
 
 /// Finds a small scenario that violates the same invariant, in at most `runs_max` runs.

@@ -144,7 +144,7 @@ impl Run {
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
-            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 2))
+            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 10))
             .tick_duration(Duration::from_millis(1))
             .build();
         self.populate(&mut sim);
