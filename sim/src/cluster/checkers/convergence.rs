@@ -1,11 +1,12 @@
 //! (Ours) The state in which a run may end: every node has caught up, and all work is done.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
+use rivven_cluster::client::ProducerSettings;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
 use rivven_cluster::partition::controller;
-use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
@@ -106,12 +107,13 @@ impl Checkers {
             .map_or(0, |metadata| self.records.reassignment_progress(metadata))
     }
 
-    /// Lets the controller wait for a lost node before it cancels a plan, and as long again before the next one.
-    pub(crate) fn await_plan(&mut self, shape: &Shape, now: u64) {
-        let patience = saturating_u64(controller::Settings::default().plan_patience.as_millis());
-        if shape.has_defaults && self.metadata.awaits_plan(&self.removed().collect()) {
-            self.disturbed(Exemption::PlanWaits, now.min(shape.work_until + 2 * patience));
+    /// Returns the default timeout that a run may be waiting for. `is_busy` means that only its clients have work left.
+    pub(crate) fn awaited_timeout(&self, is_busy: bool) -> Option<Duration> {
+        if self.metadata.awaits_plan(&self.removed().collect()) {
+            // The controller waits before it cancels the plan, and as long again before it makes the next one.
+            return Some(2 * controller::Settings::default().plan_patience);
         }
+        is_busy.then(|| ProducerSettings::default().timeout)
     }
 
     /// Describes a voter that should lead instead of the leader, in a run without faults.

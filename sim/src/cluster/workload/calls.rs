@@ -106,17 +106,7 @@ impl Actor {
         &self,
         call: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = ()> {
-        self.demand_with(Needs::Quorum, call)
-    }
-
-    /// Makes such a call that needs more than a quorum.
-    #[track_caller]
-    pub(super) fn demand_with<T, E: CallError>(
-        &self,
-        needs: Needs,
-        call: impl Future<Output = Result<T, E>>,
-    ) -> impl Future<Output = ()> {
-        let call = self.call_with(needs, call);
+        let call = self.call(call);
         async { drop(call.await) }
     }
 }

@@ -7,6 +7,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::raft::BIRTH;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -139,9 +140,10 @@ impl Phases {
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
         let busy = || (!is_idle).then(|| (Rule::Liveness, format!("a client or a node still works{backup}")));
-        let unsettled = self.unsettled(shape, present, checkers).or_else(busy);
+        let unsettled = self.unsettled(shape, present, checkers);
+        let is_busy = unsettled.is_none() && !is_idle;
         let Some((rule, what)) =
-            unsettled.or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
+            unsettled.or_else(busy).or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
         else {
             checkers.has_converged(shape, present);
             return true;
@@ -158,7 +160,12 @@ impl Phases {
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
             checkers.disturbed(Exemption::SlowProgress, advanced.max(delayed));
-            checkers.await_plan(shape, now);
+            if shape.has_defaults
+                && let Some(timeout) = checkers.awaited_timeout(is_busy)
+            {
+                let until = shape.work_until + saturating_u64(timeout.as_millis());
+                checkers.disturbed(Exemption::DefaultTimeouts, now.min(until));
+            }
         }
         let is_late = now >= shape.ends.max(checkers.recovery.deadline());
         if is_late {
