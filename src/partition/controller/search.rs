@@ -59,14 +59,28 @@ pub(super) fn plan_evacuation(
     if !have_replicas(given_up, metadata) {
         return None;
     }
-    let relieves =
-        |change: &Change| change.from.iter().any(|node| given_up.contains(node) && !change.to.contains(node));
-    let mut changes = possible_moves(given_up, metadata);
-    if !changes.iter().any(relieves) && !absent.is_subset(given_up) {
-        changes = possible_moves(&(given_up | absent), metadata);
-        changes.retain(relieves);
+    let relieves = |change: &Change| removes(change, &change.from, given_up);
+    // A move in progress keeps its old replicas for as long as it waits for an absent node.
+    let unblocks = |change: &Change| {
+        let partition = metadata.partition(change.partition);
+        removes(change, &change.from, absent)
+            && partition.is_some_and(|partition| removes(change, &partition.replicas, given_up))
+    };
+    let changes = possible_moves(given_up, metadata);
+    if changes.iter().any(relieves) {
+        return Some(changes);
     }
-    changes.iter().any(relieves).then_some(changes)
+    if absent.is_subset(given_up) {
+        return None;
+    }
+    let mut changes = possible_moves(&(given_up | absent), metadata);
+    changes.retain(|change| relieves(change) || unblocks(change));
+    (!changes.is_empty()).then_some(changes)
+}
+
+/// Returns whether a change removes one of these `replicas` that is on one of these `nodes`.
+fn removes(change: &Change, replicas: &[NodeId], nodes: &BTreeSet<NodeId>) -> bool {
+    replicas.iter().any(|node| nodes.contains(node) && !change.to.contains(node))
 }
 
 /// Returns those moves of a rebalance without some nodes that can complete.

@@ -47,6 +47,22 @@ fn drain_ends_although_another_replica_is_down() {
 }
 
 #[test]
+fn drain_ends_although_a_move_in_progress_waits_for_a_node_that_is_down() {
+    let mut world = World::new(5, 0);
+    let spec = TopicSpec::for_test("moves", 2, 2);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(4)]] }).unwrap();
+    world.die(4);
+    world.pass(SECOND * 10);
+    let (partition, record) = world.partitions().remove(0);
+    let (epoch, target) = (record.epoch, vec![id(4), id(3)]);
+    world.execute(Command::StartReassignment { partition, epoch, target }).unwrap();
+    drain(&mut world, 1, true);
+    world.pass(SECOND * 180);
+    let (_, record) = world.partitions().remove(0);
+    assert_eq!((world.holds(1), record.reassignment, record.in_sync.len()), (0, None, 2));
+}
+
+#[test]
 fn no_replica_moves_without_target_node() {
     let mut world = World::new(3, 4);
     drain(&mut world, 3, true);
