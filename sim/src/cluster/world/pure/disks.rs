@@ -122,17 +122,16 @@ impl<A: Application> World<A> {
     }
 
     /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
-    /// changed before the result arrives. That is a fault, which a healthy node on trial does not have.
+    /// changed before the result arrives. That is a fault, which a healthy node on trial does not have. It does not
+    /// begin after the deadline of the run, which would not wait for its end.
     pub(super) fn tell_result_later(&mut self, node: u64, result: Input) {
-        let may_be_slow = !self.scenario.shape.is_on_trial_at(self.now / MILLISECOND);
+        let shape = &self.scenario.shape;
+        let now = self.now / MILLISECOND;
+        let may_be_slow = !shape.is_on_trial_at(now) && now < shape.ends;
         let stream = self.choices.stream(Draw::Plan, node);
         let most = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(most) * MILLISECOND;
-        self.phases.delay_result(
-            &self.scenario.shape,
-            self.now / MILLISECOND,
-            (self.now + delay) / MILLISECOND,
-        );
+        self.phases.delay_result(shape, now, (self.now + delay) / MILLISECOND);
         let process = self.host(node).started;
         self.queue.push(self.now + delay, Event::Input { node, process, input: result });
     }
