@@ -56,7 +56,9 @@ impl<A: Application> World<A> {
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
     pub(super) fn receiver(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
-        if self.ails(host, Ailment::Starved) && (has_entries || message.lane() == Lane::Snapshot) {
+        // On this lane, a leader receives only the requests and acknowledgements of its followers.
+        let has_snapshot = message.lane() == Lane::Snapshot && !self.leads(host);
+        if self.ails(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
         let is_misled = self.ails(host, Ailment::StaleName) && id == self.identity(self.neighbor(host));

@@ -12,9 +12,9 @@ use rivven_cluster::partition::metadata::Command;
 use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::session::Proposal;
 
-use super::World;
 use super::event::Event;
 use super::process::Process;
+use super::{World, place};
 use crate::cluster::app::Application;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
@@ -111,8 +111,8 @@ impl<A: Application> World<A> {
         self.complete_step(node);
     }
 
-    pub(super) fn leads(&mut self, node: u64) -> bool {
-        let host = self.host(node);
+    pub(super) fn leads(&self, node: u64) -> bool {
+        let host = &self.hosts[place(node)];
         let process = host.process.as_ref().filter(|_| host.waiting.is_none());
         process.is_some_and(|process| process.has_committed_in_its_term())
     }
