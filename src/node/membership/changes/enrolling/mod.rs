@@ -111,8 +111,14 @@ fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     let earlier = enrollment.admission_of(newcomer).map(|(node, _)| *node);
     let named: BTreeSet<NodeId> =
         newcomer.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
-    let is_former = |member: &NodeId| {
-        named.contains(member) || cx.address_of(*member).as_ref() == Some(&newcomer.address)
+    let earlier_here =
+        enrollment.admissions.iter().filter(|(_, open)| open.newcomer.address == newcomer.address);
+    let inherited: BTreeSet<NodeId> =
+        earlier_here.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
+    let is_former = |member: &NodeId| match cx.address_of(*member) {
+        Some(address) => named.contains(member) || address == newcomer.address,
+        // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
+        None => named.contains(member) || inherited.contains(member),
     };
     // The predecessors of a node have lower IDs.
     let found: BTreeSet<NodeId> =

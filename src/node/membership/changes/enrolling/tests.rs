@@ -391,6 +391,16 @@ fn commit(node: &mut Node<KeyValue>) {
     catch_up(node);
 }
 
+#[test]
+fn next_node_at_the_address_of_a_lost_joining_node_replaces_its_unlisted_predecessor() {
+    let node = leader_with_admission(AMENDMENTS);
+    assert_eq!(node.core.cx.address_of(id(2)), None);
+    let next = JoiningNode { key: [9; 32], replaces: None, ..successor_of(2) };
+    assert_eq!(formers(&node.core.cx, &next), BTreeSet::from([id(2)]));
+    let elsewhere = JoiningNode { address: "node8:9093".parse().unwrap(), ..next };
+    assert_eq!(formers(&node.core.cx, &elsewhere), BTreeSet::new());
+}
+
 /// Node 1 of two, which leads at this feature level and has admitted node 3 in place of node 2.
 fn leader_with_admission(level: u16) -> Node<KeyValue> {
     let mut node = elected(start(formed_at(level), Instant::ORIGIN));
