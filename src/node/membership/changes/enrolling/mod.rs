@@ -118,7 +118,8 @@ fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     let is_former = |member: &NodeId| match cx.address_of(*member) {
         Some(address) => named.contains(member) || address == newcomer.address,
         // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
-        None => named.contains(member) || inherited.contains(member),
+        None if named.is_empty() => inherited.contains(member),
+        None => named.contains(member),
     };
     // The predecessors of a node have lower IDs.
     let found: BTreeSet<NodeId> =

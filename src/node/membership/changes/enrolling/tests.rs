@@ -397,6 +397,8 @@ fn next_node_at_the_address_of_a_lost_joining_node_replaces_its_unlisted_predece
     assert_eq!(node.core.cx.address_of(id(2)), None);
     let next = JoiningNode { key: [9; 32], replaces: None, ..successor_of(2) };
     assert_eq!(formers(&node.core.cx, &next), BTreeSet::from([id(2)]));
+    let naming_another = JoiningNode { replaces: Some(id(1)), ..next.clone() };
+    assert_eq!(formers(&node.core.cx, &naming_another), BTreeSet::from([id(1)]));
     let elsewhere = JoiningNode { address: "node8:9093".parse().unwrap(), ..next };
     assert_eq!(formers(&node.core.cx, &elsewhere), BTreeSet::new());
 }
