@@ -107,13 +107,13 @@ impl Checkers {
             .map_or(0, |metadata| self.records.reassignment_progress(metadata))
     }
 
-    /// Returns the default timeout that a run may be waiting for. `is_busy` means that only its clients have work left.
-    pub(crate) fn awaited_timeout(&self, is_busy: bool) -> Option<Duration> {
+    /// Returns the default timeout that a run may be waiting for: a plan's, or else a producer's.
+    pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
         if self.metadata.awaits_plan(&self.removed().collect()) {
             // The controller waits before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
         }
-        is_busy.then(|| ProducerSettings::default().timeout)
+        may_produce.then(|| ProducerSettings::default().timeout)
     }
 
     /// Describes a voter that should lead instead of the leader, in a run without faults.

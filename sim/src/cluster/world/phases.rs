@@ -141,7 +141,7 @@ impl Phases {
         };
         let busy = || (!is_idle).then(|| (Rule::Liveness, format!("a client or a node still works{backup}")));
         let unsettled = self.unsettled(shape, present, checkers);
-        let is_busy = unsettled.is_none() && !is_idle;
+        let may_produce = unsettled.is_none() && !is_idle && shape.beat_interval > 0;
         let Some((rule, what)) =
             unsettled.or_else(busy).or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
         else {
@@ -161,7 +161,7 @@ impl Phases {
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };
             checkers.disturbed(Exemption::SlowProgress, advanced.max(delayed));
             if shape.has_defaults
-                && let Some(timeout) = checkers.awaited_timeout(is_busy)
+                && let Some(timeout) = checkers.awaited_timeout(may_produce)
             {
                 let until = shape.work_until + saturating_u64(timeout.as_millis());
                 checkers.disturbed(Exemption::DefaultTimeouts, now.min(until));
