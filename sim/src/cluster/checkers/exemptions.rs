@@ -147,7 +147,7 @@ exemptions! {
     UnevenClocks "a lease or a promise ends early during which a clock has jumped or drifted" WIDER_RULES,
     RecordAges "the ages of records are not judged after a clock fault, or in the turmoil world" WIDER_RULES,
     SlowProgress "a cluster gets more time to settle while a transfer advances, or a job is delayed" WIDER_RULES,
-    DefaultTimeouts "with the defaults, a busy run with topics gets a producer's timeout, and a plan that needs a lost node gets two of its own" WIDER_RULES,
+    DefaultTimeouts "with the defaults, a busy run with topics gets a producer's timeout, and a plan that needs a lost node or leader gets two of its own" WIDER_RULES,
     LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,
     IncompleteLog "a result is not judged that depends on an unseen entry or an eviction" WIDER_RULES,
     CalmHosts "on trial, hosts are fast enough for their timeouts, and no node is replaced by its image" WIDER_RULES,
