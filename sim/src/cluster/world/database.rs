@@ -76,14 +76,16 @@ impl NodeDisk {
     fn with_machine<A: Application, T>(
         &mut self,
         (app, release): (&A, u16),
-        work: impl FnOnce(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
+        work: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
         let result = work(self, &mut machine);
         self.database.settle();
         let (cut, mut random) = power_loss();
         self.database.cut(cut, &mut random);
-        result
+        // This refusal of a binary that was rolled back says to use the one with the database.
+        let is_refused = matches!(result, Err(BackupError::NeedsDatabase)) && release < app.releases();
+        if is_refused { self.with_machine((app, release + 1), work) } else { result }
     }
 
     /// Backs the node up. Returns `None` if it has no state yet.
