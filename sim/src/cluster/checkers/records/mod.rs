@@ -69,6 +69,8 @@ pub struct Records {
     founded: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent: SortedMap<(PartitionId, ProducerId, u64), Duration>,
+    /// Time of the latest write of each node.
+    wrote_at: SortedMap<u64, Duration>,
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
@@ -361,6 +363,7 @@ impl Records {
             let reached = self.reached.entry((change.partition, node)).or_default();
             *reached = end.max(*reached);
         }
+        self.wrote_at.extend(self.now.map(|now| (node, now)));
         verdict
     }
 
@@ -409,7 +412,10 @@ impl Records {
             {
                 return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
-            let founded = Some(now).filter(|_| !is_by_new_clock);
+            // A batch that had to wait for a hung disk is as old as its request, but no older than the previous write.
+            let sent = batch.stamp.and_then(|stamp| self.sent.get(&(id, stamp.producer, stamp.sequence)));
+            let founded = sent.map_or(Some(now), |sent| Some(*sent).max(self.wrote_at.get(&node).copied()));
+            let founded = founded.filter(|_| !is_by_new_clock);
             let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
             if leads && is_by_new_clock {
                 // A follower that has later records may write the batch before its leader.
