@@ -73,7 +73,7 @@ pub fn back_up_to(
 ///
 /// Those of [`back_up_to`], and [`BackupError::Database`] if the database does not have the node's state.
 pub fn back_up_with_database(
-    storage: &mut impl Storage,
+    storage: &mut (impl Storage + ?Sized),
     machine: &mut dyn StateMachine,
     owner: &Owner,
     folder: &impl Folder,
@@ -83,7 +83,7 @@ pub fn back_up_with_database(
 }
 
 fn write_in(
-    storage: &mut impl Storage,
+    storage: &mut (impl Storage + ?Sized),
     machine: Option<&mut dyn StateMachine>,
     owner: &Owner,
     folder: &impl Folder,

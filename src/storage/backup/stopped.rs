@@ -38,7 +38,7 @@ pub fn back_up(
 ///
 /// Those of [`back_up`], and [`BackupError::Database`] if the database does not have the node's state.
 pub fn back_up_with(
-    storage: &mut impl Storage,
+    storage: &mut (impl Storage + ?Sized),
     machine: Option<&mut dyn StateMachine>,
     owner: &Owner,
     on_gap: OnGap,
@@ -81,7 +81,7 @@ fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)>
 }
 
 fn write_logs(
-    storage: &mut impl Storage,
+    storage: &mut (impl Storage + ?Sized),
     logs: &Logs<()>,
     metadata: &Metadata,
     on_gap: OnGap,

@@ -65,7 +65,7 @@ pub fn power_loss() -> (Cut, Stream) {
 ///
 /// The error that the operator gets.
 pub fn copy(
-    (storage, machine): (&mut impl Storage, &mut dyn StateMachine),
+    (storage, machine): (&mut dyn Storage, &mut dyn StateMachine),
     owner: &Owner,
     durable: Durable,
 ) -> Result<Copy, BackupError> {

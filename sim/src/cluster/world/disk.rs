@@ -126,7 +126,11 @@ impl NodeDisk {
         let durable = self.read_all(owner)?;
         match &mut self.log {
             LogDisk::Batches(disk) => offline::copy((disk.as_mut(), machine), owner, durable),
-            LogDisk::Stored(disk) => disk.end_command(disk.medium.copy(owner, machine, durable)),
+            LogDisk::Stored(disk) => {
+                let copy =
+                    offline::copy((disk.medium.open_offline(owner)?.as_mut(), machine), owner, durable);
+                disk.end_command(copy)
+            }
         }
     }
 

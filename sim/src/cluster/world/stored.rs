@@ -15,14 +15,13 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
-use rivven_cluster::state_machine::StateMachine;
 
 use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
 use super::listing::{Listing, has_forgotten};
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
-use crate::cluster::storage::offline::{self, Copy};
+use crate::cluster::storage::offline;
 use crate::cluster::storage::resumed::with_batches;
 
 /// The simulated medium that holds a store: a block device or a folder.
@@ -35,13 +34,6 @@ pub(super) trait Medium: Send {
     }
     /// Opens the store as the command of an operator does, without reading it.
     fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError>;
-    /// Does the same as [`offline::copy`].
-    fn copy(
-        &self,
-        owner: &Owner,
-        machine: &mut dyn StateMachine,
-        durable: Durable,
-    ) -> Result<Copy, BackupError>;
     /// Restores a backup to the empty medium, as the command of an operator does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
     fn set_aside(&self) -> Result<(), StorageError>;
@@ -299,15 +291,6 @@ impl Medium for Device {
         Ok(Box::new(open_redb(self, owner)?))
     }
 
-    fn copy(
-        &self,
-        owner: &Owner,
-        machine: &mut dyn StateMachine,
-        durable: Durable,
-    ) -> Result<Copy, BackupError> {
-        offline::copy((&mut open_redb(self, owner)?, machine), owner, durable)
-    }
-
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
         backup.restore(&mut open_redb(self, owner)?)
     }
@@ -376,15 +359,6 @@ impl Medium for SimFolder {
 
     fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError> {
         Ok(Box::new(open_segments(self.attach(), owner)?))
-    }
-
-    fn copy(
-        &self,
-        owner: &Owner,
-        machine: &mut dyn StateMachine,
-        durable: Durable,
-    ) -> Result<Copy, BackupError> {
-        offline::copy((&mut open_segments(self.attach(), owner)?, machine), owner, durable)
     }
 
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
