@@ -29,6 +29,7 @@ impl DatabaseDisk {
         if let Some(capacity) = self.enlarged_to {
             self.device.set_capacity(capacity);
         }
+        self.newest_release = self.newest_release.max(release);
         self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
         self.settle();
         if machine.is_err() && is_new {
@@ -83,9 +84,15 @@ impl NodeDisk {
         self.database.settle();
         let (cut, mut random) = power_loss();
         self.database.cut(cut, &mut random);
-        // This refusal of a binary that was rolled back says to use the one with the database.
-        let is_refused = matches!(result, Err(BackupError::NeedsDatabase)) && release < app.releases();
-        if is_refused { self.with_machine((app, release + 1), work) } else { result }
+        match result {
+            // A binary that was rolled back refuses what a later one has written, and says to use that one.
+            Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
+                if release < self.database.newest_release =>
+            {
+                self.with_machine((app, release + 1), work)
+            }
+            result => result,
+        }
     }
 
     /// Backs the node up. Returns `None` if it has no state yet.

@@ -51,6 +51,8 @@ pub(super) struct DatabaseDisk {
     pub(super) device: Device,
     /// Whether a state machine has ever kept a database on it.
     pub(super) is_used: bool,
+    /// Latest release of the application that the node has ever run.
+    pub(super) newest_release: u16,
     /// Whether a fault explains an error of the database since it was opened.
     pub(super) may_fail: bool,
     /// Whether it may still hold the database of another cluster.
