@@ -108,11 +108,12 @@ impl MetadataRules {
         self.newest.as_ref().map(|(_, metadata)| metadata)
     }
 
-    /// Checks whether a plan is active, or needed, while a node or a leader is lost. `gone` are the removed nodes.
+    /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost. `gone` are the removed nodes.
     pub(crate) fn awaits_plan(&self, gone: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest().filter(|it| it.last_plan().is_some()) else { return false };
         let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
-        let lacks_leader = metadata.topics().flat_map(|(_, it)| &it.partitions).any(|it| it.leader.is_none());
+        let mut partitions = metadata.topics().flat_map(|(_, topic)| &topic.partitions);
+        let lacks_leader = partitions.any(|it| it.reassignment.is_some() && it.leader.is_none());
         (lacks_node || lacks_leader) && (metadata.plan().is_some() || kept(metadata, gone).is_some())
     }
 

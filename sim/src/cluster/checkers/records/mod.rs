@@ -64,13 +64,15 @@ pub struct Records {
     logs: SortedMap<u64, Logs<()>>,
     /// Records that were written at each offset in each leader epoch.
     written: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
-    /// Time of each write since the run began, or `None` if retention by time may fail for it. Empty once a node's
+    /// Time at which each batch was appended, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
     founded: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Time of the latest write of each node.
     wrote_at: SortedMap<u64, Duration>,
+    /// Time at which the latest write of any node has completed.
+    completed_at: Option<Duration>,
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
@@ -292,6 +294,9 @@ impl Records {
 
     /// Records an input of any node.
     pub fn input(&mut self, input: &Input) {
+        if let Input::Written(_) = input {
+            self.completed_at = self.now;
+        }
         let Input::Request { request, .. } = input else { return };
         for (_, partition, question) in questions(request) {
             if let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
@@ -412,8 +417,9 @@ impl Records {
             {
                 return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
-            // A batch that had to wait for a hung disk is as old as its request, but no older than the previous write.
+            // A batch that had to wait for the previous write is as old as its request, but no older than that write.
             let sent = batch.stamp.and_then(|stamp| self.sent.get(&(id, stamp.producer, stamp.sequence)));
+            let sent = sent.filter(|_| self.completed_at == self.now);
             let founded = sent.map_or(Some(now), |sent| Some(*sent).max(self.wrote_at.get(&node).copied()));
             let founded = founded.filter(|_| !is_by_new_clock);
             let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
