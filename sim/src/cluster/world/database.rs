@@ -118,11 +118,9 @@ impl NodeDisk {
 
     /// Returns whether the node must be able to continue alone.
     pub(super) fn has_state(&mut self, binary: (&impl Application, u16), owner: &Owner) -> bool {
-        let verify = |disk: &mut NodeDisk, machine: &mut dyn StateMachine| {
-            verify_database(&disk.read_all(owner)?, machine)
-        };
-        let verified =
-            self.database.is_used.then(|| self.with_machine(binary, |disk, machine| verify(disk, machine)));
+        let verified = self.database.is_used.then(|| {
+            self.with_machine(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine))
+        });
         verified.is_none_or(|verified| !self.may_lack_state(&verified))
     }
 
