@@ -251,6 +251,11 @@ impl Chunks {
         self.bytes
     }
 
+    /// Returns whether the size is the sum of those of the chunks. Only a decoded index can lack that property.
+    pub(crate) fn adds_up(&self) -> bool {
+        self.all.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
+    }
+
     /// Returns the latest timestamp of any batch.
     #[must_use]
     pub fn latest(&self) -> WallSeconds {

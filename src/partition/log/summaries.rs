@@ -21,6 +21,11 @@ impl Summaries {
         Summaries(all.into_iter().map(|log| (log.partition, vec![log])).collect())
     }
 
+    /// Returns whether the sizes of all runs add up.
+    pub(crate) fn add_up(&self) -> bool {
+        self.0.values().flatten().all(|run| run.chunks.adds_up())
+    }
+
     /// Adds a batch, unless a run contains it already.
     pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
         self.add_with_watermark(partition, entry, Offset::default());

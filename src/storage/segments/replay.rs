@@ -32,7 +32,7 @@ use crate::raft::Entry;
 pub(super) struct Replay {
     pub(super) state: State,
     pub(super) index: Index,
-    summaries: Summaries,
+    pub(super) summaries: Summaries,
     pub(super) full: VecDeque<Full>,
     /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
     pub(super) serial: u64,
