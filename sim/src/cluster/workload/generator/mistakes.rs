@@ -69,7 +69,7 @@ async fn trespass(actor: &Actor, client: &Client) -> Attempt {
         1 => Request::ChangeMembers(vec![Step::Demote(node)]),
         2 => Request::HandOver { to: Some(node) },
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
-        4 => Request::snapshot(),
+        4 => return Some(("a client's snapshot".to_owned(), client.snapshot(&address).await.is_ok())),
         _ => {
             let token = client.create_token(1, draw_lifetime(actor)).await;
             return Some(("a client's request for a token".to_owned(), token.is_ok()));
