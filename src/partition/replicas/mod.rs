@@ -582,7 +582,9 @@ impl Replicas {
     ) -> Option<(RequestId, Exchanged)> {
         let (request, mailbox, answers) = self.mailboxes.poll()?;
         let answers = Vec::from_iter(answers.into_iter().map(|(tag, partition, answer)| {
-            let is_withheld = exchange::bytes_of(&answer) > 0 && !may_read(request, partition);
+            let has_batches =
+                matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());
+            let is_withheld = has_batches && !may_read(request, partition);
             (tag, if is_withheld { Err(PartitionRequestError::Busy) } else { answer })
         }));
         Some((request, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))

@@ -70,6 +70,17 @@ fn records_are_read_only_within_the_grant_and_a_batch_belongs_to_the_range_of_it
 }
 
 #[test]
+fn batch_without_bytes_is_withheld_from_a_caller_that_has_lost_its_access() {
+    let mut world = World::with_batches();
+    world.exchange(1000, vec![Question::Plain(PartitionRequest::Consume(consume(6, 20)))]);
+    world.produce(1, 0, &[""]);
+    world.sleep(100);
+    let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+    let (_, reply) = leader.poll_exchanged(|_, _| false).unwrap();
+    assert_eq!(reply.answers, [(0, Err(PartitionRequestError::Busy))]);
+}
+
+#[test]
 fn idle_sessions_make_room_for_new_ones() {
     let mut world = World::new(1, Settings { waiting_max: 2, ..Settings::default() });
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
