@@ -174,7 +174,11 @@ async fn stall_commits(cluster: &mut Cluster) {
         ProducerSettings { timeout: Duration::from_secs(4), batch_bytes: 100, ..ProducerSettings::default() };
     let producer = Producer::new(manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
-    let before = cluster.records(1);
+    // The records and deletions of the previous check may still be on their way.
+    let mut before = 0;
+    while core::mem::replace(&mut before, cluster.records(1)) != before {
+        sleep(Duration::from_secs(1)).await;
+    }
     cluster.kill(FAR_NODE);
     let second = async {
         sleep(Duration::from_millis(100)).await;
