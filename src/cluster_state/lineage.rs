@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   bootstrap ─► (ID, first generation) ─┬─ recover, restore ──────► (the same ID, a later generation)
-//!                                        └─ restore --independent ─► (another ID, a later generation)
+//!                                        └─ with --independent ────► (another ID, a later generation)
 //! ```
 //!
 //! A generation is the wall-clock time of its recovery and a random number. So the generations of a cluster are unique and
@@ -11,6 +11,7 @@
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,12 @@ use crate::raft::MEMBERS_MAX;
 
 /// Lowest feature level at which a cluster has a lineage.
 pub(crate) const LINEAGE: u16 = 6;
+/// Lowest feature level at which the log records the generations that have run beside the cluster.
+pub(crate) const COPIES_RECORDED: u16 = 7;
+/// Lowest feature level at which an encoded message can have the lineage of its sender.
+pub(crate) const MESSAGES_STAMPED: u16 = 7;
+/// Maximum number of such generations that are remembered. The earliest one makes room for another.
+const GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
 /// Seconds of growth that a number leaps by at least. No log reaches that index without a recovery.
@@ -54,7 +61,7 @@ pub(crate) struct Generation {
 #[non_exhaustive]
 pub struct LineageError;
 
-/// How a generation began. A later variant needs more proof before it stops a node.
+/// How a generation began. Of two commands before one start, the later variant counts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum Origin {
     Bootstrap,
@@ -82,6 +89,10 @@ pub(crate) struct Loss {
     pub(crate) last_assigned: Option<NodeId>,
 }
 
+/// Later generations of this cluster, each with the members that have run beside it. It cannot take their places.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
+
 /// What the operator's command tells the first start of a survivor.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Succession {
@@ -98,7 +109,8 @@ pub(crate) struct Succession {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the cluster was recovered or restored without this node: node {witness} knows the later generation {by}, and two clusters \
-     must not run (split brain). The data is kept; run `join` to add this host to that cluster, or `resume` to undo the stop"
+     must not run (split brain). The data is kept; run `join` to add this host to that cluster. If that cluster is a mistake, stop it, \
+     and see `resume --help`"
 )]
 #[non_exhaustive]
 pub struct Superseded {
@@ -149,6 +161,31 @@ impl FromStr for Lineage {
             Some(Lineage { cluster: ClusterId::new(u64::from_str_radix(cluster, 16).ok()?), generation })
         };
         parse().ok_or(LineageError)
+    }
+}
+
+impl Generation {
+    /// Returns the wall-clock time to which its index and its term have leapt.
+    pub(crate) fn seconds(self) -> u64 {
+        self.seconds
+    }
+}
+
+impl Coexistence {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Iterates over the members that have run beside a generation.
+    pub(crate) fn beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
+        self.0.get(&generation).into_iter().flatten().copied()
+    }
+
+    pub(crate) fn note(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
+        if self.0.len() >= GENERATIONS_MAX && !self.0.contains_key(&generation) {
+            self.0.pop_first();
+        }
+        self.0.entry(generation).or_default().extend(members);
     }
 }
 

@@ -111,7 +111,8 @@ impl Client {
     /// Creates a client from a [`ClientFile`], with a request timeout of 10 s. Call this inside a tokio runtime.
     ///
     /// A certificate from `access issue` expires after 90 days by default. The client uses a renewed certificate as
-    /// soon as the file is replaced. See `docs/operate/certificates.md#issue-a-certificate`.
+    /// soon as the file is replaced. It keeps the lineage, because its sessions and metadata belong to that cluster, so
+    /// create another client to use another cluster. See `docs/operate/certificates.md#issue-a-certificate`.
     ///
     /// # Errors
     ///

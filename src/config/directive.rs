@@ -5,24 +5,39 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use crate::base::redact::redact_path;
+
 /// A comment that says something to this program. What follows its label is for people.
 pub(super) struct Directive {
     label: &'static str,
     explanation: &'static str,
+    /// What can happen without it.
+    risk: &'static str,
 }
 
 pub(super) const ENROLLED: Directive = Directive {
     label: "# rivven: enrolled",
     explanation: "Keep this line: without its data, this node must not found another cluster.",
+    risk: "this node can found a second cluster if only that file and the certificates are put back",
 };
 pub(super) const FOUNDED: Directive = Directive {
     label: "# rivven: founded",
     explanation: "This CA belongs to a cluster, so `init` refuses it.",
+    risk: "`init` accepts a copy of this CA for a second cluster",
 };
 
 impl Directive {
     pub(super) fn is_in(&self, text: &str) -> bool {
         text.lines().any(|line| line.trim_start().starts_with(self.label))
+    }
+
+    /// Returns a warning if a file is readable, and lacks this line.
+    pub(super) fn warning_for(&self, path: &Path) -> Option<String> {
+        let text = super::decode(&fs::read(path).ok()?).ok()?;
+        let Directive { label, risk, .. } = self;
+        let file = redact_path(path);
+        (!self.is_in(&text))
+            .then(|| format!("{} lacks the comment `{label}`, so {risk}: add that line", file.display()))
     }
 
     /// Returns a text that has this line.

@@ -255,6 +255,7 @@ impl NodeFile {
             scrub_rate: self.scrub_rate,
             priority: self.priority,
             founding: self.founding(),
+            expected_lineage: self.expected_lineage(),
             shared: Some(template::shared(&self.settings)),
             ..builder.into()
         }
@@ -271,7 +272,10 @@ impl NodeFile {
             tracing::error!("no peer accepts the certificate of this node: {error}");
         }
         self.protect(&credentials.identity().cluster).map_err(|error| RaftNodeError::Launch(error.into()))?;
-        if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) {
+        for warning in self.missing_comments() {
+            tracing::warn!("{warning}");
+        }
+        if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) && !self.is_new_joiner() {
             self.forget_lineage();
         }
         let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();

@@ -46,7 +46,7 @@ const LOCK_ATTEMPTS: (u32, Duration) = (40, Duration::from_millis(50));
 /// | `data/` | `init`, `join` | the Raft log, snapshots and partitions |
 /// | `enrolled`, `lock` | `init`, `join` | a marker that these commands created the directory, and a lock file |
 /// | `node.members` | `run` | the addresses of the members, for commands; you can delete it |
-/// | `node.lineage` | `run`, `recover`, `restore` | the cluster ID and generation that commands expect; you can delete it |
+/// | `node.lineage` | `join`, `run`, `recover`, `restore` | the cluster ID and generation that commands and a joining node expect; you can delete it |
 /// | `former-ID/`, `data/removed-ID/` | `join` | the key, files and data of a node that was replaced; delete them when you no longer need them |
 /// | `hold` | you | While this file exists, `run` waits instead of starting the node. |
 /// | `authority/` | `init` | the CA with its private key, which signs the certificates of joining nodes |

@@ -7,7 +7,8 @@
 //! | the node's ID | `enrolled` | The node has been a member, so a founding record is a copy of one that was used. |
 //! | a comment | `authority/ca.pem` | `init` refuses the CA. |
 //!
-//! Earlier releases ignore the comments and accept the record, so their directories get all of this at their first start.
+//! Earlier releases ignore the comments and accept the record. A start gives their directories the record, but only warns of a
+//! missing comment, because a tool may manage those files.
 //!
 //! `run --found` needs no record, but refuses a directory whose marker `enrolled` shows that its node has been a
 //! member.
@@ -22,7 +23,7 @@ use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, has_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::Founding;
-use crate::node::Durable;
+use crate::node::{Durable, Lineage};
 use crate::quic::system_entropy;
 use crate::storage::folder::failed;
 use crate::storage::segments::{has_unused_store, is_of_store};
@@ -39,6 +40,11 @@ impl NodeFile {
         }
     }
 
+    /// Returns the lineage of the only cluster that this node may join. A node that may found one has none.
+    pub(super) fn expected_lineage(&self) -> Option<Lineage> {
+        if self.founding() == Founding::Unrestricted { None } else { self.lineage() }
+    }
+
     fn is_in_folder(&self) -> bool {
         self.path.ends_with(FILE) && self.path.with_file_name(MARK).exists()
     }
@@ -53,7 +59,23 @@ impl NodeFile {
         self.is_in_folder() && self.path.with_file_name(FIRST_TOKEN).exists() && !self.has_been_member()
     }
 
-    /// Brings the directory of an earlier release up to date, and moves the founding record to another `data_dir`.
+    /// Returns whether `join` has set this node up, and it has not been a member yet.
+    pub(super) fn is_new_joiner(&self) -> bool {
+        self.is_in_folder() && !self.path.with_file_name(FIRST_TOKEN).exists() && !self.has_been_member()
+    }
+
+    /// Returns a warning for each file of a node directory that lacks the comment which prevents a second bootstrap.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn missing_comments(&self) -> Vec<String> {
+        if !self.is_in_folder() {
+            return Vec::new();
+        }
+        let authority = self.path.with_file_name(AUTHORITY).join("ca.pem");
+        [ENROLLED.warning_for(&self.path), FOUNDED.warning_for(&authority)].into_iter().flatten().collect()
+    }
+
+    /// Writes the founding record for the `init` of an earlier release, and moves it to another `data_dir`.
     pub(super) fn protect(&self, cluster: &ClusterName) -> Result<(), StorageError> {
         let (data, default) = (&self.runnable.data_dir, self.path.with_file_name("data"));
         if self.is_new_founder() && has_store(data).is_ok_and(|has_store| !has_store) {
@@ -67,11 +89,6 @@ impl NodeFile {
                     &Owner { cluster: cluster.clone(), node: self.settings.node_id },
                 )?;
             }
-        }
-        if self.is_in_folder() {
-            // In a read-only directory, the marker of `init` and `join` has to do.
-            let _ = ENROLLED.append_to(&self.path);
-            let _ = FOUNDED.append_to(&self.path.with_file_name(AUTHORITY).join("ca.pem"));
         }
         Ok(())
     }

@@ -26,7 +26,10 @@ use core::time::Duration;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use tokio::time::{Instant, sleep};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::data::DataState;
 use super::file::NodeFile;
@@ -38,7 +41,7 @@ use crate::application::access::{DenialKind, Principal};
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::JoinRefusal;
 use crate::driver::SystemFolder;
-use crate::node::{Caller, Members};
+use crate::node::{Caller, Lineage, Members};
 use crate::quic::{
     Authority, Client, ClientConfig, Credentials, Environment, Inspection, JoinConfig, JoinError, TokenError,
     Welcome, certificates_in_pem, generate_key,
@@ -160,12 +163,16 @@ impl NodeFolder {
             admitted = self.apply(&config, None).await;
         }
         let (key, inspection, welcome) = admitted?;
+        let lineage = ask_for_lineage(&welcome, &key, &config).await;
         let lock = self.lock()?;
         if fs::read(self.file()).ok() != before {
             return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
         }
         let text = self.text_for(&welcome, inspection.as_ref(), &config, options)?;
         let kept = self.install(&lock, &key, &welcome, &text)?;
+        if let Some(lineage) = lineage {
+            NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.failed(error))?;
+        }
         let (is_inspected, (former, mut silent_voters)) =
             (inspection.is_some(), inspection.map(|found| (found.former, found.silent)).unwrap_or_default());
         let replaces = former.map(|former| former.node);
@@ -512,6 +519,47 @@ pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
 
 fn has(members: &Members, node: NodeId) -> bool {
     members.members.iter().any(|member| member.node == node) || members.suspended.contains(&node)
+}
+
+/// Returns the lineage of the cluster that has admitted a node. Below feature level 6, it has none.
+async fn ask_for_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
+    // An address that the operator has named may be the only one that this host reaches, but may also lead to several clusters.
+    let client =
+        open_client(&welcome.credentials(config.token.cluster.clone(), key), config.members.clone()).ok()?;
+    let mut answer = first_lineage(&client, &welcome.members).await;
+    if answer.is_none() {
+        answer = first_lineage(&client, &config.members).await;
+    }
+    client.close();
+    if answer.is_none() {
+        tracing::warn!(
+            "no member has named the cluster's lineage, so the node joins any cluster that it finds at its raft.peers"
+        );
+    }
+    answer.flatten()
+}
+
+/// Asks all addresses at once, and returns the first answer.
+async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Option<Lineage>> {
+    let mut asked = JoinSet::new();
+    for address in addresses {
+        let client = client.clone();
+        let address = address.clone();
+        asked.spawn(async move { timeout(ASK_TIMEOUT, client.health(&address)).await.ok()?.ok() });
+    }
+    let mut answer = None;
+    while let Some(result) = asked.join_next().await {
+        if let Ok(Some(health)) = result {
+            let lineage = health.and_then(|health| health.lineage);
+            answer = Some(lineage);
+            // A member that has just started may not know it yet.
+            if lineage.is_some() {
+                break;
+            }
+        }
+    }
+    answer
 }
 
 fn open_client(credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, String> {

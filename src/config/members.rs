@@ -1,7 +1,8 @@
 //! Remembers the addresses of the members and the lineage of the cluster, so that commands reach that cluster and no other.
 //!
 //! `node.members` has one address per line, and `node.lineage` the lineage. Both are caches next to `node.yaml`, or in the data
-//! directory if that place is read-only. Nothing fails if one is missing or damaged.
+//! directory if that place is read-only. Nothing fails if one is missing or damaged. A node that `join` has set up enters
+//! only the cluster with that lineage.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;

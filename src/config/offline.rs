@@ -43,10 +43,11 @@ pub enum OfflineError {
          backup with --independent and another --address"
     )]
     StillRuns(PeerName),
-    /// The member at this address is connected to a majority of the voters, so the cluster needs no recovery.
+    /// The member at this address is connected to a majority of the voters, so the cluster may need no recovery.
     #[error(
-        "the member at {0} reaches a majority of the voters, so the cluster has a quorum, and a recovery would stop it: start or \
-         replace this node instead. If the others have failed just now, retry in ten seconds"
+        "the member at {0} still runs, and is connected to a majority of the voters, which a recovery would compete with. If they \
+         serve requests, start or replace this node instead, or pass --independent to test a copy. If they do not, for example \
+         because their disks hang, stop their processes first. If they have failed just now, retry in ten seconds"
     )]
     HasQuorum(PeerName),
     /// The member at this address rejects the certificate of the node that is to be recovered.
@@ -55,13 +56,13 @@ pub enum OfflineError {
          other members first"
     )]
     RefusedByMember(PeerName),
-    /// An independent cluster would have the address of a member of the backup, whose cluster still runs.
-    #[error("{0} belongs to a member of the backup, whose cluster still runs: choose another --address")]
+    /// An independent cluster would have the address of a member of the original one, which still runs.
+    #[error(
+        "{0} belongs to a member of the original cluster, of which a node still answers: choose another address"
+    )]
     AddressOfMember(PeerName),
     /// Another node answers at the address that the restored node would have.
-    #[error(
-        "a node answers at {0}, and would receive the commands for the restored one: choose another --address"
-    )]
+    #[error("a node answers at {0}, and would receive the commands for this one: choose another address")]
     AddressTaken(PeerName),
     /// The search for running members cannot begin.
     #[error("cannot ask whether the other members still run: {0}")]
@@ -296,6 +297,28 @@ impl NodeFile {
         });
         found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
     }
+
+    /// Checks that this copy of a node has an address of its own, so that it can become an independent cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if a node answers at that address, or if it is that of a member whose cluster still runs.
+    #[doc(hidden)]
+    pub fn check_address_is_free(
+        &self,
+        durable: &Durable,
+        recovery: &ForcedRecovery,
+    ) -> Result<(), OfflineError> {
+        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let members = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
+        check_addresses(members, true, &credentials, &self.runnable.advertise_address)
+    }
+
+    /// Stores the lineage after a recovery, and forgets the addresses of the former members.
+    #[doc(hidden)]
+    pub fn note_recovery(&self, recovery: &ForcedRecovery) {
+        self.begin_anew(recovery.lineage(self.settings.node_id));
+    }
 }
 
 /// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent and elsewhere.
@@ -304,8 +327,16 @@ pub(super) fn check_none_answers(
     credentials: &Credentials,
     target: &PeerName,
 ) -> Result<(), OfflineError> {
-    let is_independent = backup.is_independent();
-    let mut members = backup.member_addresses().map_err(BackupError::from)?;
+    let members = backup.member_addresses().map_err(BackupError::from)?;
+    check_addresses(members, backup.is_independent(), credentials, target)
+}
+
+fn check_addresses(
+    mut members: Vec<PeerName>,
+    is_independent: bool,
+    credentials: &Credentials,
+    target: &PeerName,
+) -> Result<(), OfflineError> {
     // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
     if is_independent && !members.contains(target) {
         members.clear();

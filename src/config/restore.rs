@@ -22,7 +22,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-use super::directive::ENROLLED;
+use super::directive::{ENROLLED, FOUNDED};
 use super::file::NodeFile;
 use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
@@ -129,6 +129,8 @@ impl NodeFolder {
         let (lineage, policy) = (survivor.lineage(owner.node), survivor.policy().unwrap_or_default());
         drop(survivor);
         self.write_credentials(&owner, &Sources { authority, trust, policy }, &text)?;
+        // A CA that is mounted read-only stays unmarked.
+        let _ = FOUNDED.append_to(&self.path().join(AUTHORITY).join("ca.pem"));
         let prepare = || {
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
             if earlier.is_none() {

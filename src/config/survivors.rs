@@ -37,7 +37,7 @@ pub(super) fn find_running<T: Send>(
     found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Checks whether a node is connected to a majority of its voters, including itself. They have a leader, or will soon.
+/// Checks whether a node is connected to a majority of its voters, including itself.
 pub(super) fn reaches_quorum(status: &Status) -> bool {
     let Some(raft) = &status.raft else { return false };
     let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));

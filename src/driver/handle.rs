@@ -46,6 +46,9 @@ pub struct Handle {
     callers: Arc<Semaphore>,
     /// The last sender that was announced in the inbox.
     announced: Arc<Mutex<Option<Sender>>>,
+    /// The last lineage that was announced among the inputs.
+    #[cfg(feature = "quic-base")]
+    stamp: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
 }
 
@@ -55,8 +58,16 @@ pub struct Handle {
 #[must_use]
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
-    let (callers, announced, audit) = (Arc::new(Semaphore::new(CALLERS_MAX)), Arc::default(), Arc::default());
-    (Handle { inputs: sender.clone(), inbox: sender, callers, announced, audit }, receiver)
+    let handle = Handle {
+        inputs: sender.clone(),
+        inbox: sender,
+        callers: Arc::new(Semaphore::new(CALLERS_MAX)),
+        announced: Arc::default(),
+        #[cfg(feature = "quic-base")]
+        stamp: Arc::default(),
+        audit: Arc::default(),
+    };
+    (handle, receiver)
 }
 
 impl Handle {
@@ -73,6 +84,24 @@ impl Handle {
     /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
     pub async fn input(&self, input: Input) {
         let _ = self.inputs.send(Inbound::Input(input)).await;
+    }
+
+    /// Like [`input`](Handle::input), for a message to node `own` whose sender has named this lineage, or none.
+    #[cfg(feature = "quic-base")]
+    pub(crate) async fn message(
+        &self,
+        own: crate::base::id::NodeId,
+        stamp: Option<crate::node::Lineage>,
+        message: Input,
+    ) {
+        let Ok(slots) = self.inputs.reserve_many(2).await else { return };
+        // The lock keeps other messages from coming between an announcement and its message.
+        let mut announced = lock(&self.stamp);
+        let announcement =
+            (core::mem::replace(&mut *announced, stamp) != stamp).then(|| Input::stamp(own, stamp));
+        for (slot, input) in slots.zip(announcement.into_iter().chain([message])) {
+            slot.send(Inbound::Input(input));
+        }
     }
 
     /// Sends a request, and waits while the queue is full.

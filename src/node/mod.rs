@@ -330,7 +330,7 @@ impl Core<'_> {
     /// Handles one input.
     fn step(&mut self, now: Instant, incoming: Incoming) {
         self.note_time(now);
-        if let Incoming::Local(input @ LocalInput::Sender(_)) = incoming {
+        if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::Stamp(_))) = incoming {
             return self.handle_local(input);
         }
         if self.halted.is_some() {
@@ -348,7 +348,7 @@ impl Core<'_> {
         }
         let standing = self.cx.standing();
         match incoming {
-            Incoming::Message { from, message } => self.handle_message(from, message),
+            Incoming::Message { from, stamp, message } => self.handle_message(from, stamp, message),
             Incoming::Request { id, from, request } => self.handle_request(id, from, request),
             Incoming::Local(input) => self.handle_local(input),
             Incoming::JobDone(result) => self.handle_job_result(result),
@@ -373,6 +373,10 @@ impl Core<'_> {
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_read_only_calls(false);
         self.review_leadership();
+        self.review_sightings();
+        if self.halted.is_some() {
+            return;
+        }
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
             let others = [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];

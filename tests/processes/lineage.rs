@@ -25,14 +25,31 @@ fn fails(arguments: &[&str], words: &str) -> Option<i32> {
     output.status.code()
 }
 
+fn token_in(printed: &str) -> String {
+    printed.split_whitespace().find(|word| word.starts_with("rivven1-")).unwrap().to_owned()
+}
+
 impl Site {
     /// Runs `init` for node 1, and returns its token, too.
     fn init() -> (Site, String) {
         let site = Site(Nodes::prepare(""));
         let (address, folder) = (site.address(1), site.path(1, ""));
         let printed = succeeds(&["init", "--cluster", "prod", "--address", &address, "--folder", &folder]);
-        let token = printed.split_whitespace().find(|word| word.starts_with("rivven1-")).unwrap();
-        (site, token.to_owned())
+        (site, token_in(&printed))
+    }
+
+    /// Runs nodes 1 to 3 as voters.
+    fn of_three() -> Site {
+        let (mut site, token) = Site::init();
+        site.run(1);
+        for node in [2, 3] {
+            site.join(node, &token);
+            site.spawn(node);
+        }
+        for node in [2, 3] {
+            site.wait_until_ready(node);
+        }
+        site
     }
 
     fn path(&self, node: u64, name: &str) -> String {
@@ -55,6 +72,10 @@ impl Site {
 
     fn run(&mut self, node: u64) -> Value {
         self.spawn(node);
+        self.wait_until_ready(node)
+    }
+
+    fn wait_until_ready(&self, node: u64) -> Value {
         until_json(&["status", "--ready"], &self.config(node), |status| status["raft"]["leader"].is_u64())
     }
 
@@ -73,6 +94,55 @@ impl Site {
     /// Waits for a file that the first node writes beside its work, shortly after it has bootstrapped.
     fn wait_for(&self, name: &str) {
         until(name, || fs::read(self.path(1, name)).ok().filter(|content| !content.is_empty()));
+    }
+
+    /// Copies the directory of a stopped node, and gives the copy the ports of its new one.
+    fn copy(&self, from: u64, to: u64) {
+        assert!(
+            Command::new("cp")
+                .args(["-a", &self.path(from, ""), &self.path(to, "")])
+                .status()
+                .unwrap()
+                .success()
+        );
+        let mut file = fs::read_to_string(self.config(to)).unwrap();
+        for distance in [0, 1000] {
+            let [old, new] = [from, to].map(|node| (self.0.ports[&node] + distance).to_string());
+            file = file.replace(&old, &new);
+        }
+        fs::write(self.config(to), file).unwrap();
+    }
+
+    /// Restores a backup with the CA of node 1.
+    fn restore(&self, backup: &str, node: u64, address: &str, options: &[&str]) {
+        let (authority, folder) = (self.path(1, "authority"), self.path(node, ""));
+        let restore = [
+            "restore",
+            "--from",
+            backup,
+            "--authority",
+            &authority,
+            "--unsafe",
+            "--yes",
+            "--folder",
+            &folder,
+        ];
+        succeeds(&[&restore[..], &["--address", address], options].concat());
+    }
+
+    /// Waits until a node reports a node of another cluster with this ID.
+    fn wait_for_alarm(&self, node: u64, id: u64) {
+        until("the alarm", || {
+            self.command(node, &["status"]).contains(&format!("it has the ID {id} ")).then_some(())
+        });
+    }
+
+    /// Checks that a node accepts writes for longer than a superseded one takes to halt.
+    fn assert_keeps_serving(&self, node: u64) {
+        let began = std::time::Instant::now();
+        while began.elapsed().as_secs() < 6 {
+            self.command(node, &["kv", "put", "colour", "red"]);
+        }
     }
 
     fn assert_founds_nothing(&self) {
@@ -107,17 +177,26 @@ fn first_node_founds_one_cluster_whatever_happens_to_its_data() {
 }
 
 #[test]
-fn directory_of_an_earlier_release_founds_once_and_is_protected_afterwards() {
+fn directory_of_an_earlier_release_founds_once_and_its_files_stay_unchanged() {
     let (mut site, _) = Site::init();
-    // Such an `init` wrote neither a store nor the comment.
-    let file = fs::read_to_string(site.config(1)).unwrap();
-    let earlier: Vec<&str> = file.lines().filter(|line| !line.starts_with("# rivven:")).collect();
-    fs::write(site.config(1), earlier.join("\n")).unwrap();
+    assert!(!text(&rivven(&["check", "--config", &site.config(1)]).stderr).contains("lacks the comment"));
+    // Such an `init` wrote neither a store nor the comments.
+    let files = [site.config(1), site.path(1, "authority/ca.pem")];
+    let earlier = files.each_ref().map(|path| {
+        let file = fs::read_to_string(path).unwrap();
+        let earlier: String =
+            file.split_inclusive('\n').filter(|line| !line.starts_with("# rivven:")).collect();
+        fs::write(path, &earlier).unwrap();
+        earlier
+    });
     fs::remove_file(site.path(1, "data/log-0000000000000001")).unwrap();
+    let checked = text(&rivven(&["check", "--config", &site.config(1)]).stderr);
+    assert_eq!(checked.matches("lacks the comment").count(), 2, "{checked}");
     site.run(1);
+    site.wait_for("enrolled");
     site.0.kill(1);
+    assert_eq!(files.map(|path| fs::read_to_string(path).unwrap()), earlier);
     fs::remove_dir_all(site.path(1, "data")).unwrap();
-    fs::remove_file(site.path(1, "enrolled")).unwrap();
     site.assert_founds_nothing();
 }
 
@@ -150,21 +229,21 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
 }
 
 #[test]
-fn recovery_is_refused_while_the_cluster_has_a_quorum() {
+fn recovery_is_refused_while_a_majority_is_connected() {
     let (mut site, token) = Site::init();
     site.run(1);
     let (first, address, folder) = (site.address(1), site.address(2), site.path(2, ""));
     succeeds(&["join", &first, "--token", &token, "--address", &address, "--folder", &folder, "--learner"]);
     site.run(2);
     site.0.kill(2);
-    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "has a quorum");
+    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "connected to a majority");
 
     site.0.kill(1);
     assert!(
         Command::new("cp").args(["-a", &site.path(1, ""), &site.path(3, "")]).status().unwrap().success()
     );
     site.run(1);
-    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(3)], "has a quorum");
+    fails(&["recover", "--unsafe", "--yes", "--config", &site.config(3)], "connected to a majority");
 
     site.command(1, &["member", "remove", "2"]);
     fails(&["health", "--config", &site.config(2)], "node 2 was removed");
@@ -189,9 +268,105 @@ fn lost_node_stops_beside_the_survivor_and_its_host_joins_under_an_unused_id() {
     assert_eq!(fails(&run, "resume"), Some(78), "the later generation still runs");
 
     let printed = site.command(1, &["token", "create"]);
-    site.join(2, printed.split_whitespace().find(|word| word.starts_with("rivven1-")).unwrap());
+    site.join(2, &token_in(&printed));
     let id = site.run(2)["node"].as_u64().unwrap();
     assert!(id > 1_000_000, "{id}");
+}
+
+#[test]
+fn lost_majority_halts_beside_a_survivor_at_a_new_address() {
+    let mut site = Site::of_three();
+    for node in 1..=3 {
+        site.0.kill(node);
+    }
+    site.copy(1, 4);
+    site.command(4, &["recover", "--unsafe", "--yes"]);
+    site.run(4);
+    site.spawn(2);
+    site.spawn(3);
+    assert_eq!([site.0.ends(2), site.0.ends(3)], [Some(78); 2]);
+    site.command(4, &["kv", "put", "colour", "red"]);
+}
+
+#[test]
+fn lost_majority_halts_beside_a_restore_in_place() {
+    let mut site = Site::of_three();
+    let backup = site.path(1, "backup");
+    site.command(1, &["backup", "--out", &backup]);
+    for node in 1..=3 {
+        site.0.kill(node);
+    }
+    site.restore(&backup, 4, &site.address(1), &[]);
+    site.run(4);
+    site.spawn(2);
+    site.spawn(3);
+    assert_eq!([site.0.ends(2), site.0.ends(3)], [Some(78); 2]);
+}
+
+#[test]
+fn recovered_copy_stops_no_member_once_it_has_run_beside_its_original() {
+    let mut site = Site::of_three();
+    for node in 1..=3 {
+        site.0.kill(node);
+    }
+    site.copy(1, 4);
+    site.command(4, &["recover", "--unsafe", "--yes"]);
+    for node in 1..=4 {
+        site.spawn(node);
+    }
+    site.wait_for_alarm(2, 1);
+    site.assert_keeps_serving(2);
+    for node in 1..=3 {
+        site.0.kill(node);
+    }
+    site.spawn(2);
+    site.spawn(3);
+    site.wait_for_alarm(2, 1);
+    site.assert_keeps_serving(2);
+}
+
+#[test]
+fn independent_copy_needs_its_own_address_and_stops_no_member_while_its_original_is_down() {
+    let mut site = Site::of_three();
+    site.command(1, &["kv", "put", "size", "large"]);
+    until("the write", || {
+        rivven(&["kv", "get", "size", "--config", &site.config(3)]).status.success().then_some(())
+    });
+    site.0.kill(3);
+    let recover = ["recover", "--unsafe", "--yes", "--independent"];
+    fails(&[&recover[..], &["--config", &site.config(3)]].concat(), "belongs to a member");
+    site.copy(3, 4);
+    site.command(4, &recover);
+    site.run(4);
+    site.command(4, &["kv", "put", "size", "small"]);
+    site.assert_keeps_serving(1);
+    assert_eq!(site.command(1, &["kv", "get", "size"]).trim(), "large");
+    assert!(!site.command(1, &["status"]).contains("another cluster"));
+}
+
+#[test]
+fn drill_that_grows_onto_a_retired_host_neither_halts_production_nor_joins_it() {
+    for options in [&[][..], &["--independent"]] {
+        let (mut site, token) = Site::init();
+        site.run(1);
+        site.wait_for("node.lineage");
+        let (backup, operator) = (site.path(1, "backup"), site.path(1, "operator"));
+        site.command(1, &["backup", "--out", &backup]);
+        site.join(2, &token);
+        site.run(2);
+        site.command(2, &["member", "remove", "1", "--operator", &operator]);
+        site.0.ends(1);
+
+        site.restore(&backup, 3, &site.address(3), options);
+        site.run(3);
+        let token = token_in(&site.command(3, &["token", "create"]));
+        let (drill, retired, folder) = (site.address(3), site.address(1), site.path(4, ""));
+        succeeds(&["join", &drill, "--token", &token, "--address", &retired, "--folder", &folder]);
+        let joined = site.run(4)["node"].as_u64().unwrap();
+        site.wait_for_alarm(2, joined);
+        site.assert_keeps_serving(2);
+        assert!(!site.command(2, &["member", "list"]).contains(&joined.to_string()));
+    }
 }
 
 /// Passes on the requests that a node receives.

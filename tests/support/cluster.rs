@@ -141,6 +141,8 @@ pub struct Cluster<S, O = ()> {
     pub wire: VecDeque<(u64, u64, Message)>,
     /// Selects the messages that are lost, by their recipient and their content.
     pub loses: Box<Filter>,
+    /// Senders and recipients between which all messages are lost.
+    pub cuts: Vec<(u64, u64)>,
     /// Replies and events of all nodes, in order.
     pub replies: Vec<(RequestId, Reply)>,
     pub events: Vec<(u64, Event)>,
@@ -177,6 +179,7 @@ impl<S: StateMachine, O: Observer<S>> Cluster<S, O> {
             now: Instant::ORIGIN,
             wire: VecDeque::new(),
             loses: Box::new(|_, _| false),
+            cuts: Vec::new(),
             replies: Vec::new(),
             events: Vec::new(),
             observer,
@@ -280,7 +283,7 @@ impl<S: StateMachine, O: Observer<S>> Cluster<S, O> {
             if let Some((from, to)) = self.dialled.pop_front() {
                 self.input(from, link_to(to));
             } else if let Some((from, to, message)) = self.wire.pop_front() {
-                if !(self.loses)(to, &message) {
+                if !(self.loses)(to, &message) && !self.cuts.contains(&(from, to)) {
                     self.input(to, Input::Message { from: id(from), message });
                 }
             } else if let Some((node, result)) = self.disks.iter_mut().find_map(complete) {

@@ -24,6 +24,8 @@ pub enum World {
     Calls(Seeds),
     /// Test misconfigured nodes, and clusters that share a name.
     Clusters(Seeds),
+    /// Test drills, recovered copies and resumed nodes beside a production cluster.
+    Drills(Seeds),
     /// Test starts, repairs, salvage and backups of a damaged store.
     Damage(Seeds),
     /// Test transfers, recoveries and restores of a state on disk.
@@ -59,6 +61,9 @@ pub fn run(world: World) -> Result<bool, String> {
         World::Calls(seeds) => seeds.run(&Component::new("calls", &calls::play)),
         World::Clusters(seeds) => {
             seeds.run(&Component { covering_seeds: 100, ..Component::new("clusters", &clusters::play) })
+        }
+        World::Drills(seeds) => {
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("drills", &clusters::drills::play) })
         }
         World::Damage(seeds) => seeds.run(&Component::new("damage", &damage::play)),
         World::Databases(seeds) => {

@@ -15,6 +15,7 @@
 //! | `calls` | late, duplicated and arbitrary outcomes, for `ClientMachine` | Each request ends once. A command that may have been applied is never reported as rejected. |
 //! | `nodes` | floods beyond each limit, mutated messages, and stores and jobs that stall or fail | Each request has one reply, no rejected command is applied, and nothing corrupt is installed. |
 //! | `clusters` | wrong peers, DNS records and binaries, recovered disks, and any request about members and tokens | Logs never mix, a node halts only with a cause, and each quorum gets a leader. |
+//! | `drills` | restored backups and recovered copies beside production, also on its retired hosts, and real recoveries | A cluster in which no member's place has been taken loses neither availability nor a member. Lost nodes halt. |
 //! | `damage` | damage and full disks, then scrubs, repairs, salvage, backups and restores | A store returns what was written, or an error that the damage explains. |
 //! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer comes from whole rows at its index. Recoveries and restores agree. |
 //! | `machines` | a log of commands at each feature level, for two replicas | The replica that restores snapshots equals the other, and both follow a model. |

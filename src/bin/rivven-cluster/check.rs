@@ -46,6 +46,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     for note in tiny_sizes(&file).into_iter().chain(tiny_times(&file)) {
         eprintln!("note: {note}");
     }
+    for warning in file.missing_comments() {
+        eprintln!("warning: {warning}");
+    }
     let mut problems = 0;
     for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
         match found {

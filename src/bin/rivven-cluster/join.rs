@@ -59,6 +59,8 @@ pub struct InitOptions {
     #[arg(long, value_parser = reachable)]
     address: PeerName,
     /// Use the CA in DIR/authority although it has founded a cluster. Each cluster then accepts the certificates of the other.
+    ///
+    /// The new cluster begins with low fencing tokens. A running client of the other one needs a new file and a restart.
     #[arg(long)]
     reuse_ca: bool,
     #[command(flatten)]

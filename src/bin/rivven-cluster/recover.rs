@@ -23,6 +23,10 @@ pub struct Options {
     /// Accept the possible loss of acknowledged writes, and split brain if other members still run.
     #[arg(long, required = true)]
     r#unsafe: bool,
+    /// Turn a copy of a node into a test system with another cluster ID, which never stops the original cluster. Give it
+    /// another address first.
+    #[arg(long)]
+    independent: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
@@ -32,14 +36,30 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let file = NodeFile::read(&options.config)?;
     let (owner, mut storage) = open_to_write(&file)?;
     let durable = storage.recover()?;
-    let survivor = durable.survive_at(owner.node, TokioClock::start().wall())?;
-    file.check_quorum_is_lost(&durable, &survivor)?;
-    explain(&owner, &survivor, BEFORE_CONFIRMING)?;
-    if let Some(Superseded { by, .. }) = durable.superseded() {
-        println!(
-            "The generation {by} has stopped this node. Its nodes stop in turn when they meet this one."
-        );
-    }
+    let wall = TokioClock::start().wall();
+    let survivor = if options.independent {
+        let survivor = durable.survive_independently(owner.node, wall, system_entropy()?)?;
+        file.check_address_is_free(&durable, &survivor)?;
+        explain(&owner, &survivor, "")?;
+        println!("It becomes an independent cluster, and can never be a member of the original one again.");
+        let address = &file.runnable.advertise_address;
+        if durable.address_of(owner.node).as_ref() == Some(address) {
+            println!(
+                "WARNING: it keeps the address {address}, at which the original cluster expects its member."
+            );
+        }
+        survivor
+    } else {
+        let survivor = durable.survive_at(owner.node, wall)?;
+        file.check_quorum_is_lost(&durable, &survivor)?;
+        explain(&owner, &survivor, BEFORE_CONFIRMING)?;
+        if let Some(Superseded { by, .. }) = durable.superseded() {
+            println!(
+                "The generation {by} has stopped this node. Its nodes stop in turn when they meet this one."
+            );
+        }
+        survivor
+    };
     if durable.refers_to_database() {
         println!(
             "The state is in a database. Verify it with the node's own binary first, and compare its last index."
@@ -54,7 +74,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     }
     storage.write(&survivor.batch)?;
     // The node records it at its start, too.
-    let _ = survivor.lineage(owner.node).map(|lineage| file.remember_lineage(lineage));
+    file.note_recovery(&survivor);
     println!("node {} is now the only voter. {NEXT}", owner.node);
     Ok(())
 }

@@ -8,16 +8,17 @@ use rivven_cluster::driver::Storage as _;
 use crate::output::Failure;
 use crate::recover::{is_confirmed, open_to_write};
 
-/// Undo the stop of a node whose cluster was recovered or restored without it.
+/// Undo the halt of a node that a recovered or restored cluster has superseded.
 ///
-/// Use this if that recovery or restore was a mistake. Stop all of its nodes for good first: their writes are given up, and
-/// this node stops again when it meets one. Then run the command on each stopped node, and start them.
+/// Use this only if that cluster has served none of your clients, such as a test system. Stop all of its nodes for good, run
+/// the command on each halted node, and start them. If it has served clients, run `recover` on one halted node instead,
+/// because `resume` would lower fencing tokens.
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the stopped node.
     #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
-    /// Accept split brain if the recovered or restored cluster still runs.
+    /// Accept split brain if that cluster still runs, and lower fencing tokens if it has served clients.
     #[arg(long, required = true)]
     r#unsafe: bool,
     /// Do not ask for confirmation.
@@ -37,6 +38,12 @@ pub fn resume(options: &Options) -> Result<(), Failure> {
         owner.node, owner.cluster, superseded.by
     );
     println!("NEVER START AGAIN: the nodes of that generation. Their writes will be lost.");
+    println!(
+        "ONLY IF IT HAS SERVED NO CLIENT: fencing tokens continue below those of that generation, and a client that"
+    );
+    println!(
+        "has reached it fails until it is restarted. Otherwise, run `recover` on one of the halted nodes instead."
+    );
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }

@@ -4,13 +4,14 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [descent] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [descent] │ [copies] │ state machine
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
 //! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
 //! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on. The rest of
-//! its [lineage](crate::node::Lineage) follows from level 6 on, with the sessions that are ended or claimed.
+//! its [lineage](crate::node::Lineage) follows from level 6 on, with the sessions that are ended or claimed. From
+//! level 7 on, the later generations that have run beside the cluster come last, if there are any.
 
 mod dry_run;
 mod effect;
@@ -27,7 +28,7 @@ use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
-use crate::cluster_state::lineage::{Descent, Lineage, Loss, Succession, last_id_before};
+use crate::cluster_state::lineage::{Coexistence, Descent, Lineage, Loss, Succession, last_id_before};
 use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, LEASES, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
@@ -59,6 +60,7 @@ pub struct ClusterState {
     id: Option<ClusterId>,
     policy: Policy,
     descent: Option<Descent>,
+    coexistence: Coexistence,
 }
 
 impl ClusterState {
@@ -110,6 +112,10 @@ impl ClusterState {
 
     pub(crate) fn loss(&self) -> Option<&Loss> {
         self.descent.as_ref()?.loss.as_ref()
+    }
+
+    pub(crate) fn coexistence(&self) -> &Coexistence {
+        &self.coexistence
     }
 
     /// Returns the restrictions and revocations.
@@ -195,6 +201,8 @@ impl ClusterState {
             } else if let Call::Control(ControlEntry::BeginLineage(id)) = wanted {
                 self.id.get_or_insert(*id);
                 self.descent.get_or_insert_with(|| Descent::gained_at(at.index));
+            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = wanted {
+                self.coexistence.note(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
             }
@@ -244,9 +252,8 @@ impl ClusterState {
         if succession.new_id.is_some() {
             loss.former.clear();
         }
-        // What descends from a restore may be a drill, too.
-        let origin = succession.origin.max(earlier.origin);
-        self.descent = Some(Descent { generation, origin, loss: Some(loss) });
+        self.descent = Some(Descent { generation, origin: succession.origin, loss: Some(loss) });
+        self.coexistence = Coexistence::default();
     }
 
     /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at
@@ -295,6 +302,7 @@ impl ClusterState {
             &self.directory,
             &self.metadata,
             (&self.enrollment, self.id, &self.policy, self.descent.as_ref()),
+            &self.coexistence,
             |bytes| bytes.extend_from_slice(state),
         )
     }
@@ -306,10 +314,13 @@ impl ClusterState {
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
         let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
         let (policy, descent) = (self.policy.clone(), self.descent.clone());
+        let coexistence = self.coexistence.clone();
         move |state| {
             let metadata = metadata.into_writable();
             let optional = (&enrollment, id, &policy, descent.as_ref());
-            write(rules.as_ref(), &sessions, &directory, &metadata, optional, |bytes| state.append_to(bytes))
+            write(rules.as_ref(), &sessions, &directory, &metadata, optional, &coexistence, |bytes| {
+                state.append_to(bytes)
+            })
         }
     }
 
@@ -329,11 +340,24 @@ impl ClusterState {
         let ((id, policy, owners), length) =
             rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let (descent, exceptions) =
-            rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let ((descent, exceptions), length) =
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
+        let coexistence = rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
         let mut sessions = Sessions::of_table(table);
         sessions.owners = Owners::restore(owners, exceptions);
-        Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy, descent }, state))
+        let restored = ClusterState {
+            sessions,
+            directory,
+            metadata,
+            rules,
+            enrollment,
+            id,
+            policy,
+            descent,
+            coexistence,
+        };
+        Ok((restored, state))
     }
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
@@ -412,6 +436,7 @@ fn write(
     directory: &Directory,
     metadata: &impl Serialize,
     (enrollment, id, policy, descent): (&Enrollment, Option<ClusterId>, &Policy, Option<&Descent>),
+    coexistence: &Coexistence,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -420,14 +445,17 @@ fn write(
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
     let (owners, exceptions) = sessions.owners.stored();
-    let has_last_part = descent.is_some() || !exceptions.is_empty();
-    if id.is_some() || !policy.is_empty() || !owners.is_empty() || has_last_part {
+    let has_descent = descent.is_some() || !exceptions.is_empty() || !coexistence.is_empty();
+    if id.is_some() || !policy.is_empty() || !owners.is_empty() || has_descent {
         codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    if has_last_part {
+    if has_descent {
         codec::encode_into(&(descent, exceptions), &mut bytes);
+    }
+    if !coexistence.is_empty() {
+        codec::encode_into(coexistence, &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES } else { length };

@@ -1,5 +1,7 @@
 //! Control entries in the log: version activation, divergence checks, timers, join tokens and the access policy.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +11,7 @@ use crate::application::state_machine::{Hashes, RulesInForce};
 use crate::base::codec;
 use crate::base::id::{ClusterId, LogIndex, NodeId};
 use crate::cluster_state::enrollment;
+use crate::cluster_state::lineage::Generation;
 
 /// A control entry, as opposed to a command for the state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -50,6 +53,8 @@ pub(crate) enum ControlEntry {
     BeginLineage(ClusterId),
     /// An operator ends sessions. Needs feature level [`ACCESS_CHANGES`](access::ACCESS_CHANGES).
     EndSessions(Termination),
+    /// These members have run beside a later generation. Needs feature level 7.
+    RanBeside(Generation, BTreeSet<NodeId>),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.

@@ -139,8 +139,9 @@ pub enum Problem {
 fn other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
     match lineage {
         Some(lineage) => format!(
-            "node {node} belongs to another cluster of the same name and CA, with the lineage {lineage} (split brain); stop one of \
-             the two, or correct their addresses"
+            "a node of another cluster with the same name and CA is connected, and is ignored: it has the ID {node} in that cluster, \
+             whose lineage is {lineage}; unless that is a test system, this is a split brain, so stop one of the two clusters, or \
+             correct their addresses"
         ),
         None => format!(
             "node {node} was a member before the recovery or restore, and still runs; stop it, because it may serve another \

@@ -27,4 +27,7 @@ pub enum Unfitness {
     /// A quorum agrees on other results than those of its state machine.
     #[error("its state machine has diverged")]
     Diverged,
+    /// A member does not answer it, but answers another voter.
+    #[error("it cannot reach a member")]
+    CutOff,
 }

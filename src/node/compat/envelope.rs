@@ -18,6 +18,7 @@ use crate::application::state_machine::stored::{DatabaseReader, Report, Resource
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::enrollment::EnrollmentRequest;
+use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::Termination;
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::protocol::request::AccessQuery;
@@ -72,6 +73,7 @@ pub(super) enum Tagged {
     DatabaseUnreadable(DatabaseReader),
     EndSessions(Termination),
     Access(AccessQuery),
+    Stamp(Option<Lineage>),
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

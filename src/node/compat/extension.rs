@@ -16,7 +16,7 @@ use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
-use crate::node::protocol::message::{Greeting, HashPoll};
+use crate::node::protocol::message::{Greeting, HashPoll, Sighting};
 use crate::partition::replicas::traffic::Restart;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
@@ -37,6 +37,8 @@ const RESTART: u32 = 69;
 const EQUAL_AGES: u32 = 70;
 const COMMAND_LIMIT: u32 = 71;
 const HASH_POLL: u32 = 72;
+const SIGHTING: u32 = 73;
+const UNREACHED: u32 = 74;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -51,6 +53,7 @@ pub(super) enum Extension {
     Fitness(Fitness),
     Greeting(Box<Greeting>),
     Superseded(Lineage),
+    /// An encoded message can follow it.
     Stamp(Lineage),
     Damaged(BTreeSet<PartitionId>),
     Restart(Restart),
@@ -66,6 +69,8 @@ pub(super) enum Extension {
     EqualAges,
     CommandLimit(Option<u64>),
     HashPoll(HashPoll),
+    Sighting(Box<Sighting>),
+    Unreached(BTreeSet<NodeId>),
 }
 
 impl Extension {
@@ -83,6 +88,8 @@ impl Extension {
             Extension::EqualAges => control(EQUAL_AGES, &()),
             Extension::CommandLimit(limit) => control(COMMAND_LIMIT, limit),
             Extension::HashPoll(poll) => control(HASH_POLL, poll),
+            Extension::Sighting(sighting) => control(SIGHTING, sighting),
+            Extension::Unreached(members) => control(UNREACHED, members),
             Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
@@ -107,6 +114,8 @@ impl Extension {
                 EQUAL_AGES => Extension::EqualAges,
                 COMMAND_LIMIT => Extension::CommandLimit(take(&mut entry)?),
                 HASH_POLL => Extension::HashPoll(take(&mut entry)?),
+                SIGHTING => Extension::Sighting(take(&mut entry)?),
+                UNREACHED => Extension::Unreached(take(&mut entry)?),
                 OLDER_CLUSTER => {
                     Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
                 }

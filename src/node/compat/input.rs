@@ -1,27 +1,26 @@
 //! Decodes an [`Input`], and encodes the inputs of a driver that it has no variant for.
 
 use super::envelope::{self, Tagged};
-use super::{ids, job, message};
+use super::{ids, job, stamp};
 use crate::application::access::Sender;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::protocol::job::{JobId, JobResult};
 use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
-use crate::node::{Caller, Input, Request};
+use crate::node::{Caller, Input, Lineage, Request};
 use crate::partition::upkeep::UpkeepResult;
 
-/// Numbers in the request IDs of two inputs.
+/// Numbers in the request IDs of three inputs.
 const UPKEEP: u64 = u64::MAX;
 const SENDER: u64 = u64::MAX - 1;
+const STAMP: u64 = u64::MAX - 2;
 
 /// Decodes an input of the node `own`.
 #[inline]
 pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
     let store = |result| Incoming::Local(LocalInput::Store(result));
     match input {
-        Input::Message { from, message } => {
-            Incoming::Message { from, message: message::decode(from, message) }
-        }
+        Input::Message { from, message } => stamp::Stamped::from(message).into_incoming(from),
         Input::Request { id, from, request } => {
             if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
                 return incoming;
@@ -55,11 +54,12 @@ fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Optio
     if let Some(result) = job::decode(job, request) {
         return Some(Incoming::JobDone(result));
     }
-    Some(Incoming::Local(LocalInput::Store(match tagged_in(request)? {
-        Tagged::RoomIsBack => StoreResult::RoomIsBack,
-        Tagged::Upkeep(result) => StoreResult::Upkeep(result),
+    Some(Incoming::Local(match tagged_in(request)? {
+        Tagged::RoomIsBack => LocalInput::Store(StoreResult::RoomIsBack),
+        Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
+        Tagged::Stamp(lineage) => LocalInput::Stamp(lineage),
         _ => return None,
-    })))
+    }))
 }
 
 fn tagged_in(request: &Request) -> Option<Tagged> {
@@ -101,6 +101,13 @@ impl Input {
     #[must_use]
     pub fn sender(sender: Sender) -> Input {
         encode(JobId::new(SENDER), sender.principal.role(), &Tagged::Sender(sender))
+    }
+
+    /// Creates the input that tells `node` the lineage of the senders of the following messages, until the next such input.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn stamp(node: NodeId, lineage: Option<Lineage>) -> Input {
+        encode(JobId::new(STAMP), Caller::Node(node), &Tagged::Stamp(lineage))
     }
 
     /// Returns the sender that this input announces.

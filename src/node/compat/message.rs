@@ -104,8 +104,9 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::CommandLimit(limit) => encode_extensions(no_call, at, [Extension::CommandLimit(limit)]),
         PeerMessage::HashPoll(poll) => encode_extensions(no_call, at, [Extension::HashPoll(poll)]),
         PeerMessage::Greeting(greeting) => encode_extensions(no_call, at, [Extension::Greeting(greeting)]),
+        PeerMessage::Sighting(sighting) => encode_extensions(no_call, at, [Extension::Sighting(sighting)]),
+        PeerMessage::Unreached(members) => encode_extensions(no_call, at, [Extension::Unreached(members)]),
         PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
-        PeerMessage::Stamp(lineage) => encode_extensions(no_call, at, [Extension::Stamp(lineage)]),
         PeerMessage::Damaged(partitions) => encode_extensions(no_call, at, [Extension::Damaged(partitions)]),
         PeerMessage::OlderCluster { node, is_final } => {
             encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
@@ -133,27 +134,6 @@ impl Message {
     }
 }
 
-/// What a transport needs to keep the streams of different clusters apart.
-#[cfg(feature = "quic-base")]
-impl Message {
-    /// Returns the message with which `node` names its lineage in a stream.
-    pub(crate) fn of_stamp(node: NodeId, lineage: crate::node::Lineage) -> Message {
-        encode(PeerMessage::Stamp(lineage), node, BootId::default())
-    }
-
-    /// Returns the lineage that such a message of `from` names.
-    pub(crate) fn stamp(&self, from: NodeId) -> Option<crate::node::Lineage> {
-        let Message::Forwarded { call, reply } = self else { return None };
-        let extension = (call.node == from).then(|| decode_extensions(call.boot, reply))?;
-        if let Some(PeerMessage::Stamp(lineage)) = extension { Some(lineage) } else { None }
-    }
-
-    /// Returns whether a node of another lineage may send this message.
-    pub(crate) fn may_cross_lineages(&self, from: NodeId) -> bool {
-        decode(from, self.clone()).may_cross_lineages()
-    }
-}
-
 fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<Item = Extension>) -> Message {
     let entries =
         extensions.into_iter().map(|extension| Entry { at, content: Content::Command(extension.encode()) });
@@ -169,15 +149,16 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
                 if let Some(Extension::InitialState(hash)) = extension(1) { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks })
         }
-        Extension::InitialState(_) => return None,
+        Extension::InitialState(_) | Extension::Stamp(_) => return None,
         Extension::Behind => PeerMessage::Behind,
         Extension::EqualAges => PeerMessage::EqualAges,
         Extension::Fitness(fitness) => PeerMessage::Fitness(fitness),
         Extension::CommandLimit(limit) => PeerMessage::CommandLimit(limit),
         Extension::HashPoll(poll) => PeerMessage::HashPoll(poll),
         Extension::Greeting(greeting) => PeerMessage::Greeting(greeting),
+        Extension::Sighting(sighting) => PeerMessage::Sighting(sighting),
+        Extension::Unreached(members) => PeerMessage::Unreached(members),
         Extension::Superseded(by) => PeerMessage::Superseded(by),
-        Extension::Stamp(lineage) => PeerMessage::Stamp(lineage),
         Extension::Damaged(partitions) => PeerMessage::Damaged(partitions),
         Extension::Restart(restart) => PeerMessage::Replicas(Traffic::Restart(restart)),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },

@@ -65,6 +65,7 @@ pub(crate) mod rejection;
 pub(super) mod reply;
 mod request;
 pub(crate) mod said;
+pub(super) mod stamp;
 mod token;
 
 #[cfg(test)]

@@ -72,6 +72,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::Exported(..)
         | Tagged::Upkeep(_)
         | Tagged::Sender(_)
+        | Tagged::Stamp(_)
         | Tagged::Reserved => return RemoteRequest::Illegal,
     })
 }

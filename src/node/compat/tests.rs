@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::envelope::{self, Tagged};
 use super::extension::Extension;
 use super::said::{Playback, Tap};
+use super::stamp::Stamped;
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::stored::{Report, Round};
@@ -27,7 +28,7 @@ use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
 use crate::node::protocol::message::{
-    HashPoll, Introduction, PeerMessage, Probe, RepairMessage, RepairRequest, StateMessage,
+    HashPoll, Introduction, PeerMessage, Probe, RepairMessage, RepairRequest, Sighting, StateMessage,
 };
 use crate::node::protocol::request::{Direction, NodeReply, NodeRequest, RemoteRequest, Submitted};
 use crate::node::protocol::{Incoming, LocalInput, Reader, StoreResult};
@@ -248,13 +249,31 @@ fn messages_keep_their_bytes() {
 fn extensions_of_level_7_keep_their_bytes() {
     let hashes = vec![(INDEX, Hashes { answers: None, state: Some(9) })];
     let poll = HashPoll { versions: (1, 2), hashes, is_outvoted: true, is_reply: false };
+    let generation = "1.7.8".parse::<crate::node::Lineage>().unwrap().generation();
+    let sighting = Sighting { generation, beside: [id(2)].into(), displaced: Some(id(3)) };
     for (extension, bytes) in [
         (Extension::CommandLimit(None), &[6, 0, 71, 0][..]),
         (Extension::CommandLimit(Some(32)), &[6, 0, 71, 1, 32]),
         (Extension::HashPoll(poll), &[6, 0, 72, 1, 2, 1, 7, 0, 1, 9, 1, 0]),
+        (Extension::Sighting(Box::new(sighting)), &[6, 0, 73, 7, 8, 1, 2, 1, 3]),
+        (Extension::Unreached([id(2)].into()), &[6, 0, 74, 1, 2]),
     ] {
         assert_eq!(extension.encode(), bytes);
         assert_eq!(Extension::decode(bytes), Some(extension));
+    }
+}
+
+#[test]
+fn stamp_contains_a_message_unless_that_is_for_other_clusters() {
+    let stamp = Some((id(2), "1.7.8".parse().unwrap()));
+    for (name, sent) in messages() {
+        let message = message::encode(sent.clone(), id(2), BOOT);
+        let bare = codec::encode(&message);
+        assert_eq!(codec::encode(&Stamped { stamp: None, message: message.clone() }), bare, "{name}");
+        let received: Stamped =
+            codec::decode(&codec::encode(&Stamped { stamp, message: message.clone() })).unwrap();
+        let stamp = stamp.filter(|_| !sent.may_cross_lineages());
+        assert_eq!(received, Stamped { stamp, message }, "{name}");
     }
 }
 

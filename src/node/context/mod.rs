@@ -29,6 +29,7 @@ use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::lineage::{Lineage, MESSAGES_STAMPED};
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::formation::Formation;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
@@ -49,6 +50,8 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) swim: Option<LibraryBox<Swim>>,
     /// Replicated state of the cluster itself, beside the state machine.
     pub(super) cluster_state: ClusterState,
+    /// Lineage of the only cluster that this node may join.
+    pub(super) expected_lineage: Option<Lineage>,
     pub(super) access: LoggedPolicy,
     /// Latest snapshot, once the cluster has formed.
     pub(super) snapshot: Option<Snapshot>,
@@ -99,6 +102,7 @@ impl<R, J> Context<R, J> {
             formation: self.formation.clone(),
             swim: self.swim.clone(),
             cluster_state: self.cluster_state.clone(),
+            expected_lineage: self.expected_lineage,
             access: self.access.clone(),
             snapshot: self.snapshot.clone(),
             applied: self.applied,
@@ -142,6 +146,7 @@ impl Context {
             raft: None,
             swim: None,
             cluster_state: ClusterState::default(),
+            expected_lineage: None,
             access: LoggedPolicy { secret: seed.stream("fingerprints", 0).draw(), ..LoggedPolicy::default() },
             snapshot: None,
             applied: LogIndex::default(),
@@ -173,6 +178,26 @@ impl Context {
 
     pub(super) fn membership(&self) -> Option<&raft::Membership> {
         self.raft.as_ref().map(Raft::membership)
+    }
+
+    pub(super) fn is_member(&self, node: NodeId) -> bool {
+        self.membership().is_some_and(|members| members.contains(node))
+    }
+
+    /// Returns the lineage of this node's cluster, or of the one that it is to join.
+    pub(super) fn lineage(&self) -> Option<Lineage> {
+        self.cluster_state.lineage().or(self.expected_lineage)
+    }
+
+    /// Checks that this node is no member yet, and may join only one lineage.
+    pub(super) fn is_joining_lineage(&self) -> bool {
+        self.raft.is_none() && self.expected_lineage.is_some()
+    }
+
+    /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode that.
+    pub(super) fn stamp(&self) -> Option<Lineage> {
+        let is_stamped = self.metadata().feature_level() >= MESSAGES_STAMPED || self.is_joining_lineage();
+        if is_stamped { self.lineage() } else { None }
     }
 
     /// Checks that a node was removed, and that no joint change still counts its vote. So was each node that a lost log may have added.

@@ -43,7 +43,8 @@ impl Context {
 
     pub(in crate::node) fn send(&mut self, outbound: OutboundMessage) {
         self.stats.sent += 1;
-        self.outputs.push_back(Output::Send { to: outbound.to, message: outbound.message });
+        let to = self.route_to(outbound.to);
+        self.outputs.push_back(Output::Send { to, message: outbound.message });
     }
 
     pub(in crate::node) fn notify(&mut self, to: NodeId, token: Token, notice: Notice) {

@@ -6,8 +6,9 @@ use super::Context;
 use crate::base::id::{NodeId, PeerName, Token};
 use crate::cluster_state::description::Description;
 use crate::cluster_state::directory::Listing;
+use crate::cluster_state::lineage::Origin;
 use crate::formation::FormationState;
-use crate::node::{PeerStatus, Rejection};
+use crate::node::{Peer, PeerStatus, Rejection};
 
 impl Context {
     /// Returns the entry of a node in the directory.
@@ -52,6 +53,25 @@ impl Context {
         Description::decode(self.swim.as_ref()?.metadata(node)).map(|description| description.address)
     }
 
+    /// Selects the link to a node if several lead to its ID. The driver might select one to a node of another cluster.
+    #[inline]
+    pub(super) fn route_to(&self, to: Peer) -> Peer {
+        match to {
+            Peer::Node(node) if self.links.is_ambiguous(node) => {
+                self.best_link(node).map_or(to, Peer::Address)
+            }
+            Peer::Node(_) | Peer::Address(_) => to,
+        }
+    }
+
+    fn best_link(&self, node: NodeId) -> Option<PeerName> {
+        let listed = self.listed(node).map(|listing| &listing.address);
+        let doubts = |name: &&PeerName| {
+            (self.links.is_foreign(name), Some(*name) != listed, self.config.peers.contains(*name))
+        };
+        self.links.leading_to(node).min_by_key(doubts).cloned()
+    }
+
     /// Returns the state of the links, except those to former members that do not answer.
     pub(in crate::node) fn peer_status(&self) -> Vec<PeerStatus> {
         let mut peers = self.links.status();
@@ -65,6 +85,7 @@ impl Context {
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
         self.links.note_misdirected(self.misdirected_links(), self.now);
+        self.links.note_need_for_hints(!self.reaches_all_members(), self.now);
         let mut wanted = self.needed_links();
         if let Some(loss) = self.cluster_state.loss() {
             let former = loss.searched_by(self.config.id, self.cluster_state.time());
@@ -75,13 +96,10 @@ impl Context {
 
     /// Returns the addresses that this node dials for other reasons than to find former members.
     pub(in crate::node) fn needed_links(&self) -> BTreeSet<PeerName> {
-        let mut wanted = self.links.kept();
-        if let Some(raft) = &self.raft {
-            let others = raft.membership().members().filter(|node| *node != self.config.id);
-            for node in others.filter(|node| !self.links.is_listed(*node)) {
-                wanted.extend(self.listed(node).map(|listing| listing.address.clone()));
-                wanted.extend(self.gossiped_address(node));
-            }
+        let mut wanted: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
+        wanted.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
+        if self.links.dials_hints() && !self.has_peers_of_original() {
+            wanted.extend(self.config.peers.iter().cloned());
         }
         if self.formation.proves_address() {
             wanted.insert(self.config.address.clone());
@@ -91,16 +109,47 @@ impl Context {
         wanted
     }
 
+    /// Checks whether this node has begun an independent cluster, so that its configured peers are those of the original one.
+    fn has_peers_of_original(&self) -> bool {
+        self.cluster_state.descent().is_some_and(|descent| descent.origin == Origin::Restore)
+            && self
+                .cluster_state
+                .loss()
+                .is_some_and(|loss| loss.survivor == self.config.id && loss.former.is_empty())
+    }
+
+    pub(in crate::node) fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.membership().into_iter().flat_map(|members| members.members());
+        members.filter(|node| *node != self.config.id)
+    }
+
+    /// Returns the address of a member in the directory, and the one that it gossips.
+    fn addresses_of_member(&self, node: NodeId) -> impl Iterator<Item = PeerName> {
+        self.listed(node)
+            .map(|listing| listing.address.clone())
+            .into_iter()
+            .chain(self.gossiped_address(node))
+    }
+
+    /// Checks that this node has fellow members, and is connected to each of them at an address of that member.
+    fn reaches_all_members(&self) -> bool {
+        let is_reached =
+            |node| self.addresses_of_member(node).any(|address| self.links.reaches(&address, node));
+        self.is_member(self.config.id)
+            && self.other_members().next().is_some()
+            && self.other_members().all(is_reached)
+    }
+
     /// Returns the addresses of unreached members and temporary peers at which a node answers that is not listed there.
     fn misdirected_links(&self) -> BTreeSet<PeerName> {
-        let members = self.membership().into_iter().flat_map(|members| members.members());
-        let misdirected = members.filter(|member| *member != self.config.id).filter_map(|member| {
+        let misdirected = self.other_members().filter_map(|member| {
             let address = &self.listed(member)?.address;
-            let found = self.links.node_at(address).filter(|found| *found != member)?;
+            let found = self.links.node_at(address).filter(|_| !self.links.reaches(address, member))?;
             let is_replacing =
                 self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
             let is_elsewhere = self.listed(found).is_none_or(|listing| listing.address != *address);
-            let is_wrong = (is_elsewhere || self.was_removed(found)) && !is_replacing;
+            let is_wrong =
+                self.links.is_foreign(address) || (is_elsewhere || self.was_removed(found)) && !is_replacing;
             // A temporary peer may be a node of another cluster with the member's ID.
             let temporary = self.links.temporary_address(member);
             let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);
@@ -120,7 +169,7 @@ impl Context {
         let is_expected = self.links.temporary_address(found) == Some(address)
             || self.listed(found).is_some_and(|listing| listing.address == *address);
         let is_wrong = !is_expected || self.was_removed(found);
-        (is_wrong && self.links.reached_at(peer).is_none()).then(|| address.clone())
+        (is_wrong && self.links.leading_to(peer).next().is_none()).then(|| address.clone())
     }
 
     /// Dials a node that has sent its address, unless it is connected already or there are too many.

@@ -15,11 +15,13 @@ use std::sync::Arc;
 
 use super::input::{Content, NodeInput};
 use super::job::{Kind, NodeJob};
+use super::opaque::OpaqueMessage;
 use super::output::NodeOutput;
 use super::store_task::{Failure, StoreOperation, StoreTask};
 use super::tidying::Tidying;
 use crate::base::id::PeerName;
 use crate::base::time::Instant;
+use crate::node::compat::stamp::Stamped;
 use crate::node::context::work::Work;
 use crate::node::protocol::{Incoming, LocalInput, StoreResult};
 use crate::node::{Core, Output};
@@ -150,7 +152,7 @@ impl Duties {
             return None;
         }
         if !self.is_lineage_reported
-            && let Some(lineage) = node.cx.cluster_state.lineage()
+            && let Some(lineage) = node.cx.lineage()
         {
             self.is_lineage_reported = true;
             return Some(NodeOutput::Lineage(lineage));
@@ -204,7 +206,10 @@ impl Duties {
                 let job = node.cx.jobs.waiting.take().expect("one snapshot job waits for each announcement");
                 NodeOutput::Job(NodeJob(Kind::Snapshot(job)))
             }
-            Output::Send { to, message } => NodeOutput::Send { to, message: message.into() },
+            Output::Send { to, message } => {
+                let stamp = node.cx.stamp().map(|lineage| (node.cx.config.id, lineage));
+                NodeOutput::Send { to, message: OpaqueMessage(Stamped { stamp, message }) }
+            }
             Output::Dial(name) => NodeOutput::Dial(name),
             Output::HangUp(name) => NodeOutput::HangUp(name),
             Output::Reply { id, reply } => NodeOutput::Reply { id, reply: reply.into() },

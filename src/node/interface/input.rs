@@ -31,7 +31,7 @@ impl NodeInput {
     /// Reports a message from a peer. The node trusts `from`, so the driver must authenticate it.
     #[must_use]
     pub fn message(from: NodeId, message: OpaqueMessage) -> NodeInput {
-        NodeInput::of(Incoming::Message { from, message: compat::message::decode(from, message.into()) })
+        NodeInput::of(message.0.into_incoming(from))
     }
 
     /// Reports a request, to which the node responds with one [`NodeOutput::Reply`](crate::node::NodeOutput::Reply).

@@ -124,6 +124,14 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.cluster_state.lineage()
     }
 
+    /// Lets a node that is no member yet join only the cluster with this lineage. Call it before the first input.
+    #[doc(hidden)]
+    pub fn expect_lineage(&mut self, lineage: crate::node::Lineage) {
+        if self.core.cx.raft.is_none() {
+            self.core.cx.expected_lineage = Some(lineage);
+        }
+    }
+
     /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {

@@ -3,17 +3,18 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec::{self, CodecError};
+use crate::node::compat::stamp::Stamped;
 use crate::node::{Lane, Message, Reply, Request};
 
-/// Defines an opaque value around the released type that has its bytes.
+/// Defines an opaque value around a type that has the encoding of a released one.
 macro_rules! opaque {
-    ($(#[$doc:meta])* $name:ident($released:ident)) => {
+    ($(#[$doc:meta])* $name:ident($inner:ident) from $released:ident) => {
         $(#[$doc])*
         ///
         /// It can be a field of a value that [`codec`] encodes.
         #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
         #[serde(transparent)]
-        pub struct $name($released);
+        pub struct $name(pub(super) $inner);
 
         impl $name {
             /// Returns the bytes to send. Nodes and clients of other releases can decode them.
@@ -34,13 +35,7 @@ macro_rules! opaque {
 
         impl From<$released> for $name {
             fn from(value: $released) -> $name {
-                $name(value)
-            }
-        }
-
-        impl From<$name> for $released {
-            fn from(opaque: $name) -> $released {
-                opaque.0
+                $name(value.into())
             }
         }
     };
@@ -48,23 +43,44 @@ macro_rules! opaque {
 
 opaque! {
     /// A message from one node to another.
-    OpaqueMessage(Message)
+    ///
+    /// From feature level 7, it has the lineage of its sender, by which the recipient tells a member from a node of another
+    /// cluster with the same ID. A conversion to [`Message`] drops that.
+    OpaqueMessage(Stamped) from Message
 }
 
 opaque! {
     /// A request to a node. A client creates it from a [`Request`].
-    OpaqueRequest(Request)
+    OpaqueRequest(Request) from Request
 }
 
 opaque! {
     /// The reply to an [`OpaqueRequest`]. A client converts it into a [`Reply`].
-    OpaqueReply(Reply)
+    OpaqueReply(Reply) from Reply
 }
 
 impl OpaqueMessage {
     /// Returns the traffic class. A transport with one stream for each lane keeps heartbeats from waiting behind snapshots.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        self.0.lane()
+        self.0.message.lane()
+    }
+}
+
+impl From<OpaqueMessage> for Message {
+    fn from(opaque: OpaqueMessage) -> Message {
+        opaque.0.message
+    }
+}
+
+impl From<OpaqueRequest> for Request {
+    fn from(opaque: OpaqueRequest) -> Request {
+        opaque.0
+    }
+}
+
+impl From<OpaqueReply> for Reply {
+    fn from(opaque: OpaqueReply) -> Reply {
+        opaque.0
     }
 }

@@ -46,11 +46,10 @@ pub enum NodeOutput {
     /// The node checks every request itself. If your transport uses certificates, close the connections that fail
     /// [`Policy::check_revocations`].
     Policy(Policy),
-    /// The lineage of the cluster, once the node knows it.
+    /// The lineage of the cluster, once the node knows it. A driver may ignore it.
     ///
-    /// The node drops the messages of other lineages itself, unless their sender has the ID of a connected member. The
-    /// QUIC transport drops those, too, except for the greetings that stop a superseded node. A custom driver cannot
-    /// recognize a greeting, so it must not filter by lineage.
+    /// The node filters the messages of other lineages itself. A driver must deliver them, because some tell a superseded
+    /// node that it must stop.
     Lineage(Lineage),
     /// An event for the operator or the application. A driver may ignore it.
     Event(Event),

@@ -3,16 +3,17 @@
 //! A node sends messages only over connections that it has dialled itself. So it has to dial every node that may need
 //! an answer from it:
 //!
-//! - the configured peers;
 //! - the members of the cluster, at the addresses in the directory;
 //! - members that SWIM reports at another address, there as well;
 //! - temporary peers: other nodes that have sent a message with their address, such as a new
 //!   node, or a removed one that does not know about its removal yet;
 //! - the former members, on the survivor of a recovery, so that they learn of it if they return;
-//! - itself, before it founds a cluster alone (see [`formation`](crate::formation)).
+//! - itself, before it founds a cluster alone (see [`formation`](crate::formation));
+//! - the configured peers, until it is a member and has reached all others for 30 s, and again whenever one is missing.
 //!
-//! A node that is already connected through a configured address is not dialled again at its address in the
-//! directory.
+//! The configured peers are only *hints*: a host may have been retired since, and may now run a test system with the ID of a
+//! member. If several links lead to one ID, the node therefore selects the link itself, and prefers the listed address. A link
+//! at which another [lineage](super::lineage) has answered reaches no member.
 //!
 //! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
 //! is reached at most as a temporary peer, the link is therefore closed and dialled again every 4 s. So is the link
@@ -32,7 +33,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{LinkState, Output, PeerStatus};
 
-/// Time after which the link to a silent temporary peer is closed.
+/// Time after which the link to a silent temporary peer is closed, or to a hint that is not needed.
 const TEMPORARY_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a link that leads to the wrong node is dialled again.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(4);
@@ -42,23 +43,36 @@ const TEMPORARY_PEERS_MAX: usize = 32;
 /// All links of one node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) struct Links {
-    /// Configured addresses.
-    listed: BTreeSet<PeerName>,
+    hints: Hints,
     /// Last state of each link, and the ID of the node that last answered there.
     all: SortedMap<PeerName, (Option<NodeId>, LinkState)>,
+    /// Links that are up, and at which another lineage has answered.
+    foreign: BTreeSet<PeerName>,
+    /// IDs to which several links lead.
+    ambiguous: BTreeSet<NodeId>,
     /// Temporary peers, each with its address and the time at which it expires.
     temporary_peers: SortedMap<NodeId, (PeerName, Instant)>,
     /// Links that lead to the wrong node, each with the time at which it is dialled again.
     misdirected: SortedMap<PeerName, Instant>,
 }
 
+/// Whether the configured peers are dialled.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+enum Hints {
+    Needed,
+    /// They stay for a while, so that a node which starts finds a second cluster there.
+    Until(Instant),
+    Unused,
+}
+
 impl Links {
     /// Creates the links to the configured addresses, which the driver dials by itself.
-    pub(in crate::node) fn start(listed: &BTreeSet<PeerName>) -> Links {
-        let all = listed.iter().map(|name| (name.clone(), (None, not_yet()))).collect();
+    pub(in crate::node) fn start(hints: &BTreeSet<PeerName>) -> Links {
         Links {
-            listed: listed.clone(),
-            all,
+            hints: Hints::Needed,
+            all: hints.iter().map(|name| (name.clone(), (None, not_yet()))).collect(),
+            foreign: BTreeSet::new(),
+            ambiguous: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
             misdirected: SortedMap::new(),
         }
@@ -66,7 +80,8 @@ impl Links {
 
     /// Returns the address at which `node` answered last.
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
-        self.all.iter().find(|(_, (found, _))| *found == Some(node)).map(|(name, _)| name)
+        let answered = self.all.iter().filter(|(_, (found, _))| *found == Some(node)).map(|(name, _)| name);
+        answered.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
     }
 
     /// Returns the address at which `node` is connected.
@@ -74,9 +89,32 @@ impl Links {
         self.reaching(node).next()
     }
 
-    /// Returns all addresses at which a node with this ID is connected.
+    /// Returns all addresses at which `node` is connected.
     pub(in crate::node) fn reaching(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.all.keys().filter(move |name| self.leads_to(name, node))
+        self.leading_to(node).filter(|name| !self.is_foreign(name))
+    }
+
+    /// Checks that `node` is connected at this address.
+    pub(in crate::node) fn reaches(&self, name: &PeerName, node: NodeId) -> bool {
+        self.node_at(name) == Some(node) && !self.is_foreign(name)
+    }
+
+    /// Returns all addresses at which a node of any cluster is connected with this ID.
+    pub(in crate::node) fn leading_to(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+        self.all.iter().filter(move |(_, (_, state))| *state == LinkState::Up { node }).map(|(name, _)| name)
+    }
+
+    pub(in crate::node) fn is_ambiguous(&self, node: NodeId) -> bool {
+        self.ambiguous.contains(&node)
+    }
+
+    pub(in crate::node) fn is_foreign(&self, name: &PeerName) -> bool {
+        self.foreign.contains(name)
+    }
+
+    /// Records whether the node at a link has answered with another lineage. Returns whether that is a change.
+    pub(in crate::node) fn set_foreign(&mut self, name: &PeerName, is_foreign: bool) -> bool {
+        if is_foreign { self.foreign.insert(name.clone()) } else { self.foreign.remove(name) }
     }
 
     /// Checks that `node` was connected, and is not any more.
@@ -99,18 +137,19 @@ impl Links {
 
     /// Returns the nodes that are connected.
     pub(in crate::node) fn reached(&self) -> BTreeSet<NodeId> {
-        let node = |(_, state): &(Option<NodeId>, LinkState)| match state {
-            LinkState::Up { node } => Some(*node),
-            LinkState::Down { .. } => None,
-        };
-        self.all.values().filter_map(node).collect()
+        self.connected().filter(|name| !self.is_foreign(name)).filter_map(|name| self.node_at(name)).collect()
     }
 
+    /// Returns the state of each link. One that leads to another cluster counts as down.
     pub(in crate::node) fn status(&self) -> Vec<PeerStatus> {
         let status = |(name, (node, state)): (&PeerName, &(Option<NodeId>, LinkState))| PeerStatus {
             name: name.clone(),
             node: *node,
-            state: state.clone(),
+            state: if self.is_foreign(name) {
+                LinkState::Down { reason: self.describe(name) }
+            } else {
+                state.clone()
+            },
         };
         self.all.iter().map(status).collect()
     }
@@ -124,6 +163,7 @@ impl Links {
     /// Describes the state of a link that does not lead to the expected node.
     pub(in crate::node) fn describe(&self, name: &PeerName) -> String {
         match self.all.get(name) {
+            Some(_) if self.is_foreign(name) => "a node of another cluster answers there".to_owned(),
             Some((_, LinkState::Up { node })) => format!("node {node} answers there"),
             Some((_, LinkState::Down { reason })) => reason.clone(),
             None => "it is not dialled".to_owned(),
@@ -138,9 +178,27 @@ impl Links {
         self.temporary_peers.get(&node).map(|(address, _)| address)
     }
 
-    /// Returns the time at which the next temporary peer expires, or the next link is dialled again.
+    pub(in crate::node) fn temporary_addresses(&self) -> impl Iterator<Item = &PeerName> {
+        self.temporary_peers.values().map(|(address, _)| address)
+    }
+
+    pub(in crate::node) fn dials_hints(&self) -> bool {
+        self.hints != Hints::Unused
+    }
+
+    pub(in crate::node) fn note_need_for_hints(&mut self, is_needed: bool, now: Instant) {
+        if is_needed {
+            self.hints = Hints::Needed;
+        } else if self.hints == Hints::Needed {
+            self.hints = Hints::Until(now + TEMPORARY_PEER_TIMEOUT);
+        }
+    }
+
+    /// Returns the time at which the next link expires, or is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.temporary_peers.values().map(|(_, until)| until).chain(self.misdirected.values()).min().copied()
+        let hints = if let Hints::Until(until) = &self.hints { Some(until) } else { None };
+        let temporary = self.temporary_peers.values().map(|(_, until)| until);
+        temporary.chain(hints).chain(self.misdirected.values()).min().copied()
     }
 
     /// Sets the links that lead to the wrong node.
@@ -157,6 +215,7 @@ impl Links {
             self.misdirected.extract_if(.., |_, at| *at <= now).map(|(name, _)| name).collect();
         for name in &due {
             self.all.insert(name.clone(), (None, not_yet()));
+            self.foreign.remove(name);
             outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
         }
         !due.is_empty()
@@ -169,6 +228,8 @@ impl Links {
             *node = Some(*identified);
         }
         *last = state;
+        self.foreign.remove(name);
+        self.find_ambiguous();
         true
     }
 
@@ -177,6 +238,7 @@ impl Links {
         let gone: Vec<PeerName> = self.all.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
         for name in gone {
             self.all.remove(&name);
+            self.foreign.remove(&name);
             outputs.push_back(Output::HangUp(name));
         }
         for name in wanted {
@@ -185,6 +247,13 @@ impl Links {
                 outputs.push_back(Output::Dial(name));
             }
         }
+        self.find_ambiguous();
+    }
+
+    fn find_ambiguous(&mut self) {
+        let mut seen = BTreeSet::new();
+        let nodes = self.connected().filter_map(|name| self.node_at(name));
+        self.ambiguous = nodes.filter(|node| !seen.insert(*node)).collect();
     }
 
     /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many. Returns whether it
@@ -211,39 +280,19 @@ impl Links {
         }
     }
 
-    /// Removes `node` from the temporary peers if it is one at `address`. Returns whether it was.
-    pub(in crate::node) fn drop_temporary_peer(&mut self, node: NodeId, address: &PeerName) -> bool {
-        let is_there = self.temporary_address(node) == Some(address);
-        if is_there {
-            self.temporary_peers.remove(&node);
-        }
-        is_there
-    }
-
-    /// Returns whether a temporary peer has expired.
-    pub(in crate::node) fn expire_temporary_peers(&mut self, now: Instant) -> bool {
-        let before = self.temporary_peers.len();
+    /// Returns whether a temporary peer or the hints have expired.
+    pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
+        let (peers, hints) = (self.temporary_peers.len(), self.hints);
         self.temporary_peers.retain(|_, (_, until)| *until > now);
-        self.temporary_peers.len() < before
-    }
-
-    /// Returns the configured addresses, and those of the temporary peers.
-    pub(in crate::node) fn kept(&self) -> BTreeSet<PeerName> {
-        self.listed.iter().chain(self.temporary_peers.values().map(|(address, _)| address)).cloned().collect()
-    }
-
-    /// Checks that `node` is connected through a configured address that will stay open.
-    pub(in crate::node) fn is_listed(&self, node: NodeId) -> bool {
-        self.listed.iter().any(|name| self.leads_to(name, node) && !self.misdirected.contains_key(name))
+        if matches!(self.hints, Hints::Until(until) if until <= now) {
+            self.hints = Hints::Unused;
+        }
+        self.temporary_peers.len() < peers || self.hints != hints
     }
 
     /// Checks that `node` is connected.
     fn is_reached(&self, node: NodeId) -> bool {
         self.reached_at(node).is_some()
-    }
-
-    fn leads_to(&self, name: &PeerName, node: NodeId) -> bool {
-        matches!(self.all.get(name), Some((_, LinkState::Up { node: found })) if *found == node)
     }
 }
 

@@ -8,3 +8,4 @@ pub(super) mod leaving;
 pub(super) mod lineage;
 pub(super) mod links;
 pub(super) mod other_cluster;
+pub(super) mod sightings;

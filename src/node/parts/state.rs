@@ -21,6 +21,7 @@ use crate::node::membership::leadership::Leadership;
 use crate::node::membership::leaving::Leaving;
 use crate::node::membership::lineage::Lineages;
 use crate::node::membership::other_cluster::OtherClusters;
+use crate::node::membership::sightings::Sightings;
 use crate::node::partitions::controller::Control;
 use crate::node::partitions::heartbeat::HeartbeatTimer;
 use crate::node::partitions::repair::Repair;
@@ -53,6 +54,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) join: JoinState,
     pub(in crate::node) other_clusters: OtherClusters,
     pub(in crate::node) lineages: Lineages,
+    pub(in crate::node) sightings: Sightings,
     pub(in crate::node) tracker: MemberTracker,
     pub(in crate::node) gossiping: GossipState,
     pub(in crate::node) heartbeat: HeartbeatTimer,
@@ -81,8 +83,8 @@ pub(in crate::node) struct State {
 macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
-            time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages tracker gossiping
-            heartbeat control watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
+            time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings tracker
+            gossiping heartbeat control watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
             replica_host repair metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{

@@ -23,7 +23,7 @@ pub(crate) struct Fitness {
     pub(crate) sync_time: Duration,
     /// The least delay to assume: during its probation, the one for which it has resigned.
     pub(crate) last_delay: Duration,
-    /// The operator's priority, or 0 during its probation.
+    /// The operator's priority, or 0 during its probation, and while it misses a member that the leader reaches.
     pub(crate) priority: u8,
 }
 
@@ -49,6 +49,12 @@ impl Fitness {
         let is_preferred = self.priority > leader.priority && self.unfitness(timing, queued).is_none();
         let is_faster = leader.delay_to_beat(timing, queued).is_some_and(|bar| self.delay(queued) < bar);
         is_preferred || (is_faster && self.lag < timing.election_timeout.end)
+    }
+
+    /// Returns whether this voter could take over from a leader without having to give the leadership back for its speed.
+    pub(crate) fn is_match_for(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
+        let is_outranked = Fitness { priority: 0, ..*leader }.outranks(self, timing, queued);
+        self.obstacle.is_none() && self.last_delay.is_zero() && !is_outranked
     }
 
     /// Returns the delay below which another node should take over, if this one is unfit.

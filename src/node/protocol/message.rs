@@ -12,7 +12,7 @@ use super::request::Submitted;
 use crate::application::state_machine::{Hashes, Rules};
 use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, Offset, PartitionId, PeerName, Term, Token};
 use crate::cluster_state::directory::Listing;
-use crate::cluster_state::lineage::{Lineage, Origin};
+use crate::cluster_state::lineage::{Generation, Lineage, Origin};
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::{CallId, Life, Notice, Reply, SnapshotMessage};
 use crate::partition::controller::Heartbeat;
@@ -84,6 +84,8 @@ pub(crate) enum PeerMessage {
     Fitness(Fitness),
     /// Follows the fitness of a node whose disk is full: the length of the longest command that it has room for, if limited.
     CommandLimit(Option<u64>),
+    /// The members that do not answer the sender. A leader tells its voters if there are any, and they respond with theirs.
+    Unreached(BTreeSet<NodeId>),
     HashPoll(HashPoll),
     /// Tells a follower that this node leads an older cluster of the same name.
     OlderCluster {
@@ -102,10 +104,9 @@ pub(crate) enum PeerMessage {
     EqualAges,
     /// Names the lineage of the sender on a link, or answers that.
     Greeting(Box<Greeting>),
+    Sighting(Box<Sighting>),
     /// Tells a member that the sender stops, because it has learned of this later generation.
     Superseded(Lineage),
-    /// Tells the recipient's transport the lineage of the sender, before the other messages of a stream.
-    Stamp(Lineage),
     /// A message of a later release.
     Unknown,
 }
@@ -137,6 +138,16 @@ pub(crate) struct Greeting {
     pub(crate) is_answer: bool,
     /// Whether the sender's cluster has a member with the ID of the recipient.
     pub(crate) knows_recipient: bool,
+}
+
+/// What a member knows about a later generation of its cluster. The recipient responds if it knows more.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Sighting {
+    pub(crate) generation: Generation,
+    /// The members whose places it cannot take.
+    pub(crate) beside: BTreeSet<NodeId>,
+    /// A member whose place it seems to have taken. The sender halts unless the recipient objects.
+    pub(crate) displaced: Option<NodeId>,
 }
 
 /// A message about a state on disk. The database decides what requests and pieces contain.

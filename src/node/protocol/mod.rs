@@ -20,7 +20,7 @@ use std::sync::Arc;
 use self::job::JobResult;
 use self::message::PeerMessage;
 use self::request::RemoteRequest;
-use super::{Caller, LinkState};
+use super::{Caller, Lineage, LinkState};
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PeerName, ReadId, RequestId, WriteId};
 use crate::base::time::WallSeconds;
@@ -31,8 +31,17 @@ use crate::swim;
 /// A decoded input of a node.
 #[derive(Debug)]
 pub(crate) enum Incoming {
-    Message { from: NodeId, message: PeerMessage },
-    Request { id: RequestId, from: Requester, request: RemoteRequest },
+    /// `stamp` is the lineage of the sender, if the message has it.
+    Message {
+        from: NodeId,
+        stamp: Option<Lineage>,
+        message: PeerMessage,
+    },
+    Request {
+        id: RequestId,
+        from: Requester,
+        request: RemoteRequest,
+    },
     Local(LocalInput),
     JobDone(JobResult),
 }
@@ -60,6 +69,8 @@ pub(crate) enum LocalInput {
     Leave,
     /// The following requests come from this sender.
     Sender(Arc<Sender>),
+    /// The senders of the following messages have this lineage, or name none.
+    Stamp(Option<Lineage>),
     Store(StoreResult),
 }
 

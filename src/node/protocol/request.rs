@@ -145,3 +145,39 @@ pub(crate) struct Submitted {
     pub(crate) sender: Option<Arc<Sender>>,
     pub(crate) proposal: Proposal,
 }
+
+impl RemoteRequest {
+    /// Checks whether this changes the cluster. Proposals do not count, because their leader checks them.
+    pub(crate) fn is_change(&self) -> bool {
+        match self {
+            RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,
+            RemoteRequest::Partition { request, .. } => matches!(request, PartitionRequest::Produce(_)),
+            RemoteRequest::Exchange(direction, exchange) => {
+                *direction == Direction::Write || exchange.deletions().next().is_some()
+            }
+            RemoteRequest::Node(request) => matches!(
+                request,
+                NodeRequest::ChangePolicy(_)
+                    | NodeRequest::EndSessions(_)
+                    | NodeRequest::Enroll(
+                        EnrollmentRequest::Change(_)
+                            | EnrollmentRequest::Admit(_)
+                            | EnrollmentRequest::AdmitProved(..)
+                    )
+            ),
+            RemoteRequest::Propose(_)
+            | RemoteRequest::Query(_)
+            | RemoteRequest::QueryStale(_)
+            | RemoteRequest::Status
+            | RemoteRequest::Entries { .. }
+            | RemoteRequest::Members
+            | RemoteRequest::HandOver { .. }
+            | RemoteRequest::WriteFlight
+            | RemoteRequest::Metadata
+            | RemoteRequest::FollowMetadata { .. }
+            | RemoteRequest::Explain { .. }
+            | RemoteRequest::Unknown
+            | RemoteRequest::Illegal => false,
+        }
+    }
+}

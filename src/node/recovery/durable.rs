@@ -116,7 +116,10 @@ impl Durable {
 
     /// Returns the batch that lets such a node start again, or `None` if it was not stopped.
     ///
-    /// The node stops again as soon as it meets that generation, so stop all nodes of that one first.
+    /// The node stops again when it meets that generation, so stop all nodes of that one first.
+    ///
+    /// The cluster continues below the indexes and the fencing tokens of that generation. If it has served clients, use
+    /// [`survive_at`](Self::survive_at) instead, which continues above them.
     #[must_use]
     pub fn resume(&self) -> Option<WriteBatch> {
         self.superseded()?;

@@ -50,9 +50,12 @@ use crate::application::state_machine::{
 };
 use crate::base::id::{BootId, ClusterId, LogIndex, NodeId, Term, WriteId};
 use crate::base::primitives::saturating_u32;
+use crate::base::rng::Seed;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::lineage::{INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession};
+use crate::cluster_state::lineage::{
+    INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession, draw_id,
+};
 use crate::cluster_state::session::{ClusterTime, ControlEntry};
 #[cfg(feature = "driver-core")]
 use crate::partition::metadata::Copies;
@@ -125,6 +128,23 @@ impl Durable {
         self.survive_from(node, node, wall, (Origin::Recovery, None))
     }
 
+    /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
+    /// cluster, as for a test.
+    ///
+    /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the original, and is no peer of it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`survive_at`](Durable::survive_at).
+    pub fn survive_independently(
+        &self,
+        node: NodeId,
+        wall: WallSeconds,
+        seed: Seed,
+    ) -> Result<ForcedRecovery, StartError> {
+        self.survive_from(node, node, wall, (Origin::Restore, Some(draw_id(seed))))
+    }
+
     /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
     /// An independent cluster has a new ID.
     pub(crate) fn survive_from(
@@ -159,9 +179,13 @@ impl Durable {
         }
         snapshot.membership = ever;
         let end = entries.last().map_or(snapshot.at, |entry| entry.at);
-        let term = Term::new(leap(self.hard_state.term.value(), wall, TERMS_PER_SECOND));
-        let resumes_at = LogIndex::new(leap(end.index.next().value(), wall, INDEXES_PER_SECOND));
         let after = stop.map(|stop| stop.by.generation()).unwrap_or_default();
+        // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
+        let leap_past = |last: u64, per_second: u64| {
+            leap(last.max(after.seconds().saturating_mul(per_second)), wall, per_second)
+        };
+        let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
+        let resumes_at = LogIndex::new(leap_past(end.index.next().value(), INDEXES_PER_SECOND));
         let known = members.members().chain(members.suspended().keys().copied());
         let succession = Succession { origin, new_id, after, members: known.collect() };
         let mut index = end.index;

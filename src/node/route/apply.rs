@@ -210,7 +210,7 @@ impl Core<'_> {
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
-            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) => {}
+            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) | ControlEntry::RanBeside(..) => {}
         }
     }
 

@@ -24,6 +24,7 @@ impl Core<'_> {
             }
             LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
+            LocalInput::Stamp(lineage) => state.lineages.stamp = lineage,
             LocalInput::Store(result) => self.handle_store_result(result),
         }
     }

@@ -1,29 +1,51 @@
 //! Routes the greetings of other lineages, and stops a node that a later generation has superseded.
 
 use crate::base::id::NodeId;
-use crate::node::membership::lineage::{Finding, pass_on};
+use crate::node::membership::lineage::Finding;
+use crate::node::membership::sightings::pass_on;
 use crate::node::protocol::StoreResult;
 use crate::node::protocol::message::Greeting;
 use crate::node::recovery::marks;
-use crate::node::{Core, Halt, Lineage, Superseded};
+use crate::node::{Core, Halt, Rejection, Superseded};
 
 impl Core<'_> {
-    /// Greeting -> lineages -> other clusters, or the halt.
+    /// Greeting -> lineages -> sightings or other clusters.
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
-        match self.state.lineages.handle_greeting(&mut self.cx, from, greeting) {
+        let Core { cx, state, .. } = self;
+        match state.lineages.handle_greeting(cx, from, greeting) {
             Finding::Nothing => {}
-            Finding::Superseded(by) => self.stop_for(by, from),
-            Finding::Claimed => self.state.other_clusters.handle_claim(&mut self.cx, from),
+            Finding::Runs => state.sightings.note_running(cx, from),
+            Finding::LaterGeneration { answered_at } => {
+                state.sightings.note_claim(cx, from, greeting, answered_at)
+            }
+            Finding::Claimed => state.other_clusters.handle_claim(cx, from),
         }
     }
 
-    /// Halts if `by` is a later generation of this cluster. The driver learns of it when the reason is durable.
-    pub(super) fn stop_for(&mut self, by: Lineage, witness: NodeId) {
-        if self.cx.cluster_state.lineage().is_none_or(|own| by == own || !by.continues(&own)) {
+    /// Readiness -> sightings -> the halt.
+    pub(in crate::node) fn review_sightings(&mut self) {
+        let Core { cx, state, .. } = self;
+        if !state.sightings.is_due(cx) {
             return;
         }
-        let superseded = Superseded { by, witness };
-        pass_on(&mut self.cx, by);
+        // An outdated directory may list a member that has moved or left.
+        let has_applied_log = cx.lacks_state || cx.indexes().is_some_and(|it| cx.applied >= it.commit);
+        let is_current =
+            state.readiness.check_caught_up(cx).is_ok() || (cx.leader().is_none() && has_applied_log);
+        if let Some(superseded) = state.sightings.review(cx, is_current) {
+            self.stop_for(superseded);
+        }
+    }
+
+    /// Checks that no other cluster would make this one lose a change.
+    pub(super) fn check_accepts_changes(&self) -> Result<(), Rejection> {
+        self.state.other_clusters.check_gives_way(&self.cx)?;
+        if self.state.sightings.expects_halt() { Err(Rejection::Busy) } else { Ok(()) }
+    }
+
+    /// Halts for a later generation. The driver learns of it when the reason is durable.
+    fn stop_for(&mut self, superseded: Superseded) {
+        pass_on(&mut self.cx, superseded.by);
         self.cx.gate.end_with(marks::of_stop(&superseded));
         self.halt(Halt::Superseded(superseded));
         self.flush();

@@ -19,9 +19,10 @@ mod stored;
 use super::executor::host::ClientPayload;
 use super::health::readiness::answer_probe;
 use super::membership::join::is_to_us;
+use super::membership::lineage::{Source, may_cross};
 use super::parts::Part;
 use super::requests::authority::{Rank, is_revoked};
-use super::{Caller, Core, Event, LinkState, Notice, Output, Peer};
+use super::{Caller, Core, Event, Lineage, LinkState, Notice, Output, Peer};
 use crate::application::access::Permissions;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::base::machine::Machine;
@@ -272,19 +273,33 @@ impl Core<'_> {
     }
 
     /// Message -> formation, raft, or the part of the node that waits for it.
-    pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
+    pub(super) fn handle_message(&mut self, from: NodeId, stamp: Option<Lineage>, message: PeerMessage) {
         let Core { cx, state, .. } = self;
-        let is_foreign = state.lineages.is_foreign(cx, from) && !message.may_cross_lineages();
-        if is_foreign || state.other_clusters.is_from_other_cluster(cx, from, &message) {
+        let source = state.lineages.source_of(cx, from, stamp, &message);
+        let is_refused = match source {
+            Source::Foreign if !may_cross(cx, &message) => true,
+            // What is known about another node with its ID must not silence a member.
+            Source::Own if cx.is_member(from) => false,
+            Source::Own | Source::Foreign | Source::Unknown => {
+                state.other_clusters.is_from_other_cluster(cx, from, &message)
+            }
+        };
+        if is_refused {
             return cx.count_refusal(from, Refusal::Stranger);
         }
         if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
-            return cx.event(Event::MessageDenied { from });
+            // A joining node does not know the members yet.
+            if cx.raft.is_some() {
+                cx.event(Event::MessageDenied { from });
+            }
+            return;
         }
         if state.binary_versions.is_from_other_machine(cx, from, &message) {
             return;
         }
-        state.diagnosis.hear(from);
+        if source != Source::Foreign {
+            state.diagnosis.hear(from);
+        }
         self.route_message(from, message);
     }
 
@@ -319,12 +334,10 @@ impl Core<'_> {
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 state.join.handle_removal_notice(cx, from)
             }
-            PeerMessage::Notice { .. }
-            | PeerMessage::Dismissed { .. }
-            | PeerMessage::Stamp(_)
-            | PeerMessage::Unknown => {}
+            PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
-            PeerMessage::Superseded(by) => self.stop_for(by, from),
+            PeerMessage::Sighting(sighting) => state.sightings.handle_report(cx, from, *sighting),
+            PeerMessage::Superseded(by) => state.sightings.note_halt(cx, from, by),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
             }
@@ -342,7 +355,8 @@ impl Core<'_> {
             PeerMessage::ReadIndexAt { call, index } => self.end_reads(call.number, index),
             PeerMessage::Probe(probe) => answer_probe(cx, from, probe),
             PeerMessage::ProbeAnswer { probe, commit } => {
-                state.readiness.handle_answer(cx, from, probe, commit)
+                state.leadership.reach.note_answer(cx, from);
+                state.readiness.handle_answer(cx, from, probe, commit);
             }
             PeerMessage::Introduction(introduction) => state.binary_versions.meet(cx, from, introduction),
             PeerMessage::Behind => {
@@ -351,6 +365,7 @@ impl Core<'_> {
             }
             PeerMessage::Fitness(fitness) => cx.note_fitness(from, fitness),
             PeerMessage::CommandLimit(limit) => cx.note_command_limit(from, limit),
+            PeerMessage::Unreached(members) => state.leadership.reach.note_report(cx, from, members),
             PeerMessage::HashPoll(poll) => self.handle_hash_poll(from, poll),
             PeerMessage::OlderCluster { node, is_final } => {
                 state.other_clusters.hear_verdict(cx, from, node, is_final)
@@ -397,6 +412,9 @@ impl Core<'_> {
         } else {
             self.state.tracker.hear(&self.cx, from);
             self.state.time_keeper.hear_leader(&self.cx, from);
+            if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
+                self.state.leadership.reach.note_answer(&self.cx, from);
+            }
             let is_append = matches!(message.body, raft::Body::Append { .. });
             let needs_state = is_append || message.body == raft::Body::TimeoutNow;
             if !(self.is_replacing_state() && is_append || self.cx.lacks_state && needs_state) {

@@ -34,7 +34,7 @@ impl Core<'_> {
         };
         self.cx.access.seen.note(&sender);
         let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
-        match allowed.and_then(|()| self.state.other_clusters.check_request(&self.cx, &request)) {
+        match allowed.and_then(|()| if request.is_change() { self.check_accepts_changes() } else { Ok(()) }) {
             Ok(()) => self.serve_request(id, sender, request),
             Err(rejection) => self.cx.refuse_request(id, rejection),
         }
@@ -214,7 +214,7 @@ impl Core<'_> {
         if has_command(proposal) && !self.state.proposals.throttle.has_room() {
             return Err(Rejection::Busy);
         }
-        self.state.other_clusters.check_gives_way(&self.cx)?;
+        self.check_accepts_changes()?;
         may_raise(&self.cx, proposal)
     }
 

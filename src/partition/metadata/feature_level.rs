@@ -35,6 +35,10 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 ///
 /// - A diverged node becomes unready only if the results of its commands differ. If only its state does, it raises the
 ///   alarm.
+/// - The members remember only in memory that a later generation has run beside them. If all of them restart, a recovered copy
+///   of a member that is down halts them.
+/// - Only QUIC names the lineage of a sender. With a custom driver, a node can take the messages of a test system for those of
+///   the member with its ID.
 ///
 /// # Below level 6
 ///

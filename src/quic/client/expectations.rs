@@ -73,8 +73,8 @@ impl Expectations {
         let Some(expected) = self.lineage else { return Ok(()) };
         let Some(found) = found.filter(|found| !found.continues(&expected)) else { return Ok(()) };
         let reason = format!(
-            "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client's files have \
-             {expected}; check the address, or use the files of that cluster"
+            "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client was started \
+             with {expected}; check the address, or get the files of that cluster and restart the client"
         );
         Err(DialError { reason, is_refused: true })
     }

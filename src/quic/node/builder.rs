@@ -132,6 +132,7 @@ impl From<NodeBuilder> for NodeSettings {
             founding: crate::formation::Founding::Unrestricted,
             first_election: None,
             shared: None,
+            expected_lineage: None,
             lineage_to: None,
         }
     }

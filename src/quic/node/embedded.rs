@@ -62,6 +62,9 @@ where
         let mut node =
             Node::start_with(settings.founding, settings.config.clone(), seed, durable, state_machine, now)?;
         node.offload();
+        if let Some(lineage) = settings.expected_lineage {
+            node.expect_lineage(lineage);
+        }
         node.set_priority(settings.priority);
         node.set_first_election(settings.first_election);
         if let Some(rate) = settings.scrub_rate {

@@ -45,6 +45,8 @@ pub(crate) struct NodeSettings {
     pub(crate) first_election: Option<Duration>,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
+    /// Lineage of the only cluster that the node may join.
+    pub(crate) expected_lineage: Option<Lineage>,
     /// Receives the lineage of the cluster as soon as it is durable.
     pub(crate) lineage_to: Option<oneshot::Sender<Lineage>>,
 }

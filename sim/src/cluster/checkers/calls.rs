@@ -63,7 +63,6 @@ impl Checkers {
 
     /// Checks that the leadership of a healthy quorum does not flap.
     pub(super) fn judge_election(&mut self, node: u64) {
-        self.service.leads(node, self.copies.metadata(), self.now);
         let judged = self.service.judged(self.recovery);
         if judged.is_some_and(|(rule, times)| rule == Rule::Availability && times.contains(&self.now)) {
             self.service.elections += 1;

@@ -3,7 +3,7 @@
 use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::id::Term;
 use rivven_cluster::machine::Machine as _;
-use rivven_cluster::node::{Message, Node, Output, Peer, Reply};
+use rivven_cluster::node::{Message, Node, Output, Reply};
 use rivven_cluster::raft::{Body, Role};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
@@ -38,7 +38,7 @@ impl Checkers {
         if let Output::Write(batch) = output {
             self.disruption.note_entries(node, &batch.entries);
         }
-        let Output::Send { to: Peer::Node(to), message } = output else { return };
+        let Output::Send { message, .. } = output else { return };
         if let Message::Dismissed { node: removed } = message
             && let Some(removal) = self.committed.removal_of(*removed)
         {
@@ -52,7 +52,7 @@ impl Checkers {
         let is_excused = !self.has_read_leases && self.clocks.distort(self.promise, self.now);
         self.note_unless(is_excused, Exemption::UnevenClocks, verdict);
         let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);
-        if message.body == Body::TimeoutNow && leaves(node) && leaves(to.value()) {
+        if message.body == Body::TimeoutNow && leaves(node) && leaves(message.to.value()) {
             let verdict = self.procedures.transfers_among_leavers(message.term);
             self.note(verdict);
         }

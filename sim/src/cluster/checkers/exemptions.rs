@@ -98,8 +98,6 @@ exemptions! {
     StrandedNewcomer "a joining node knows only lost nodes"
         limit("A joining node needs the address of a running member."),
     TooFewReplicas "a call fails whose topic lacks healthy replicas" WIDER_RULES,
-    CutOffFromLeader "a call fails that needs a replica which the Raft leader cannot reach"
-        Ground::Open("A node that cannot reach the Raft leader loses its partitions"),
     LateHalt "a faulty leader halts late, and the others get time to recover" WIDER_RULES,
     LostBeforeDiscovery "a client's only node fails before it has named the members"
         Ground::Open("A client is stranded if its only address fails before it has learned the members"),

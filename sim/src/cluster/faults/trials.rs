@@ -140,7 +140,10 @@ impl Plan<'_> {
         let fault = match self.stream.below(if world == WorldKind::Pure { 14 } else { 8 }) {
             0 => Fault::Isolation { node },
             1 => Fault::Partition { island: vec![node] },
-            2 => Fault::OneWay { from: node, to: other },
+            2 => {
+                self.shape.has_priorities |= self.stream.chance(1, 2);
+                Fault::OneWay { from: node, to: other }
+            }
             3 => Fault::Pause { node },
             4 => Fault::Restart { node },
             5 => Fault::FullDisk { node },

@@ -5,10 +5,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rivven_cluster::driver::backup::{self, Backup};
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
 use rivven_cluster::node::{
-    Caller, Event, LinkState, Message, NodeInput, NodeMachine, NodeOutput, Output, Peer, Reply, Request,
-    Storage as _, StoreTask, WriteBatch,
+    Caller, Event, Input, Lineage, LinkState, MemoryStorage, Message, NodeInput, NodeMachine, NodeOutput,
+    OpaqueMessage, Output, Owner, Peer, Reply, Request, Storage as _, StoreTask, WriteBatch,
 };
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
@@ -16,13 +17,15 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 
 use super::history::History;
-use super::host::{HOSTS, Host, Link, address};
+use super::host::{HOSTS, Host, Link, Succession, address};
 use super::journal::Journal;
 use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
 
 /// Time that a message, a connection or a write takes.
 const TICK: Duration = Duration::from_millis(40);
+/// Lowest feature level at which a message has the lineage of its sender.
+const MESSAGES_STAMPED: u16 = 7;
 
 pub(super) struct Fleet {
     pub(super) draws: Stream,
@@ -37,6 +40,10 @@ pub(super) struct Fleet {
     pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
     pub(super) has_strangers: bool,
+    /// Whether the transport names the lineage of each sender as QUIC does. Below feature level 7, it always does.
+    has_streams: bool,
+    /// The lineage that each process names in its streams.
+    stamps: SortedMap<u64, Lineage>,
     last_command: u8,
     favorite: u64,
     narrates: bool,
@@ -46,6 +53,8 @@ impl Fleet {
     pub(super) fn new(mut draws: Stream, narrates: bool) -> Fleet {
         Fleet {
             favorite: draws.between(1, 3),
+            has_streams: draws.chance(1, 2),
+            stamps: SortedMap::new(),
             draws,
             hosts: SortedMap::new(),
             processes: Processes::new(),
@@ -91,6 +100,41 @@ impl Fleet {
         self.links.keys().copied().collect()
     }
 
+    /// Returns the hosts whose running nodes have this lineage, or are to join it.
+    pub(super) fn hosts_of(&self, lineage: Lineage) -> Vec<u64> {
+        let lineage_of = |host: u64| self.node(host).lineage().or(self.hosts[&host].expected_lineage);
+        self.running().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
+    }
+
+    /// Recovers the disk of a member, or replaces it with its restored backup.
+    pub(super) fn begin_generation(&mut self, host: &mut Host, succession: Succession, is_independent: bool) {
+        let (node, wall) = (host.config.id, self.processes.wall());
+        let durable = host.disk.recover().expect("memory does not fail");
+        if durable.standing.cluster().is_none() {
+            return;
+        }
+        let new_id = is_independent.then(|| Seed::new(self.draws.draw()));
+        if succession == Succession::Recover {
+            let plan = match new_id {
+                Some(seed) => durable.survive_independently(node, wall, seed),
+                None => durable.survive_at(node, wall),
+            };
+            return host
+                .disk
+                .write(&plan.expect("a member can be recovered").batch)
+                .expect("memory does not fail");
+        }
+        let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
+        let mut file = Vec::new();
+        backup::back_up(&mut host.disk, &owner, &mut file).expect("a member can be backed up");
+        host.disk = MemoryStorage::default();
+        let mut backup = Backup::open(&file[..], &owner).expect("the backup is intact").at(wall);
+        if let Some(seed) = new_id {
+            backup = backup.independent(seed);
+        }
+        backup.restore(&mut host.disk).expect("an intact backup can be restored");
+    }
+
     pub(super) fn correct_dns(&mut self) {
         self.dns = correct_records();
     }
@@ -108,9 +152,13 @@ impl Fleet {
                 config.id, durable.standing, config.peers, binary.rules
             ),
         );
+        let expected_lineage = installed.expected_lineage;
         self.hosts.insert(host, installed);
         match NodeMachine::start(config, Seed::new(self.draws.draw()), durable, binary, self.processes.now) {
-            Ok(node) => {
+            Ok(mut node) => {
+                if let Some(lineage) = expected_lineage {
+                    node.node_mut().expect_lineage(lineage);
+                }
                 self.history.check_state(&node);
                 self.processes.start(host, node);
                 self.links.insert(host, SortedMap::new());
@@ -128,6 +176,7 @@ impl Fleet {
             self.history.check_state(&process.machine);
         }
         self.links.remove(&host);
+        self.stamps.remove(&host);
         let links = self.links.values_mut().flat_map(|links| links.values_mut());
         for link in links.filter(|link| **link == Link::Up(host)) {
             *link = Link::Dialing;
@@ -186,9 +235,9 @@ impl Fleet {
         (next != link).then(|| (name.clone(), next))
     }
 
-    fn send(&mut self, host: u64, to: &Peer, message: Message) {
-        let sender = self.node(host);
-        let peers = self.links[&host].iter().filter_map(|(name, link)| {
+    /// Sends a message over the first link that fits, whichever cluster that leads to.
+    fn send(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
+        let peer = self.links[&host].iter().find_map(|(name, link)| {
             let Link::Up(peer) = *link else { return None };
             let is_meant = match to {
                 Peer::Address(address) => address == name,
@@ -196,16 +245,25 @@ impl Fleet {
             };
             is_meant.then_some(peer)
         });
-        let is_foreign = |peer: &u64| {
-            sender.lineage().zip(self.node(*peer).lineage()).is_some_and(|(ours, theirs)| ours != theirs)
-        };
-        let Some(peer) = peers.min_by_key(is_foreign) else { return };
-        // Only the transport can tell two nodes with one ID apart.
-        let may_cross =
-            matches!(message, Message::Formation(_) | Message::Forwarded { .. } | Message::Notice { .. });
-        if may_cross || !is_foreign(&peer) || !self.is_duplicate(sender.id()) {
-            self.processes.schedule(peer, TICK, Work::Input(NodeInput::message(sender.id(), message.into())));
-        }
+        let Some(peer) = peer else { return };
+        let sender = self.node(host);
+        let has_streams = self.has_streams || sender.metadata().feature_level() < MESSAGES_STAMPED;
+        let input =
+            NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
+        let stamp = self.stamps.get(&host).copied().filter(|_| has_streams);
+        self.processes.schedule(peer, TICK, Work::Input(self.announcement(peer, stamp)));
+        self.processes.schedule(peer, TICK, Work::Input(input));
+    }
+
+    fn announcement(&self, host: u64, stamp: Option<Lineage>) -> NodeInput {
+        let node = self.node(host).id();
+        NodeInput::of_released(Input::stamp(node, stamp), node)
+    }
+
+    /// Passes a message without a lineage to a node at once.
+    pub(super) fn inject(&mut self, host: u64, from: NodeId, message: Message) {
+        self.processes.handle(host, self.announcement(host, None));
+        self.give(host, NodeInput::message(from, message.into()));
     }
 
     /// Returns whether several hosts have this ID.
@@ -243,13 +301,16 @@ impl Driver for Fleet {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn carry_out(&mut self, host: u64, output: NodeOutput) {
         match output {
-            NodeOutput::Send { to, message } => self.send(host, &to, message.into()),
+            NodeOutput::Send { to, message } => self.send(host, &to, &message),
             NodeOutput::Dial(name) => _ = self.links.entry(host).or_default().insert(name, Link::Dialing),
             NodeOutput::HangUp(name) => _ = self.links.entry(host).or_default().remove(&name),
             NodeOutput::Store(task) => self.processes.schedule(host, TICK, Work::Task(task)),
             NodeOutput::Job(job) => self.processes.schedule(host, TICK, Work::Job(job)),
             NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),
-            NodeOutput::Lineage(lineage) => self.history.lineages.push(lineage),
+            NodeOutput::Lineage(lineage) => {
+                self.stamps.insert(host, lineage);
+                self.history.lineages.push(lineage);
+            }
             NodeOutput::Reply { id, reply } => {
                 self.narrate(host, format_args!("{id:?}: {reply:?}"));
                 self.replies.insert(id, reply.into());

@@ -1,7 +1,7 @@
 //! A host, and its links.
 
 use rivven_cluster::id::PeerName;
-use rivven_cluster::node::{Config, MemoryStorage};
+use rivven_cluster::node::{Config, Lineage, MemoryStorage};
 
 use super::journal::Journal;
 
@@ -14,6 +14,15 @@ pub(super) struct Host {
     pub(super) config: Config,
     pub(super) binary: Journal,
     pub(super) disk: MemoryStorage,
+    /// The lineage that `join` has recorded.
+    pub(super) expected_lineage: Option<Lineage>,
+}
+
+/// The command that begins a generation.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Succession {
+    Recover,
+    Restore,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

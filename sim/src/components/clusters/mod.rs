@@ -11,6 +11,7 @@
 //!
 //! A violated rule panics, like an invariant of a node.
 
+pub mod drills;
 mod fleet;
 mod healing;
 mod history;

@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_cluster::driver::backup::{self, Backup};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{
-    Config, Gossip, MemoryStorage, NodeInput, Owner, Partitioning, Storage as _, WriteBatch,
+    Config, Gossip, MemoryStorage, NodeInput, Partitioning, Storage as _, WriteBatch,
 };
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::Rules;
 use rivven_cluster::swim;
 
 use super::fleet::Fleet;
-use super::host::{HOSTS, Host, address};
+use super::host::{HOSTS, Host, Succession, address};
 use super::journal::Journal;
 use super::tokens::Tokens;
 use super::{requests, strangers};
@@ -149,6 +148,10 @@ impl Operator<'_> {
         if fleet.draws.chance(1, 3) {
             fleet.propose(contact);
         }
+        // That input may have ended its graceful shutdown.
+        if !fleet.links.contains_key(&contact) {
+            return;
+        }
         fleet.narrate(host, format_args!("{action:?}"));
         match (action, spare) {
             (Action::Request, _) | (Action::Join | Action::Found, None) => requests::send(fleet, contact),
@@ -254,7 +257,9 @@ impl Operator<'_> {
                 }
             }
             Edit::Recover | Edit::Restore if has_lineage => {
-                begin_generation(fleet, &mut edited, edit);
+                let succession =
+                    if matches!(edit, Edit::Recover) { Succession::Recover } else { Succession::Restore };
+                fleet.begin_generation(&mut edited, succession, false);
                 if fleet.draws.chance(1, 2) {
                     fleet.isolated = [host].into();
                 }
@@ -267,24 +272,6 @@ impl Operator<'_> {
         }
         fleet.install(host, edited);
     }
-}
-
-/// Recovers the disk of a member, or replaces it with its restored backup.
-fn begin_generation(fleet: &Fleet, host: &mut Host, edit: Edit) {
-    let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: host.config.id };
-    let durable = host.disk.recover().expect("memory does not fail");
-    if durable.standing.cluster().is_none() {
-        return;
-    }
-    if matches!(edit, Edit::Recover) {
-        let plan = durable.survive_at(owner.node, fleet.processes.wall()).expect("a member can be recovered");
-        return host.disk.write(&plan.batch).expect("memory does not fail");
-    }
-    let mut file = Vec::new();
-    backup::back_up(&mut host.disk, &owner, &mut file).expect("a member can be backed up");
-    host.disk = MemoryStorage::default();
-    let backup = Backup::open(&file[..], &owner).expect("the backup is intact");
-    backup.at(fleet.processes.wall()).restore(&mut host.disk).expect("an intact backup can be restored");
 }
 
 fn draw_template(fleet: &mut Fleet) -> Host {
@@ -310,6 +297,7 @@ fn draw_template(fleet: &mut Fleet) -> Host {
         config,
         binary: Journal { rules: draw_rules(fleet), commands: Vec::new() },
         disk: MemoryStorage::default(),
+        expected_lineage: None,
     }
 }
 

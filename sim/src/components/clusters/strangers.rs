@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_cluster::directory::Listing;
 use rivven_cluster::formation::{self, FormationState, Refusal, VoterSet};
 use rivven_cluster::id::{BootId, LogIndex, NodeId, Token};
-use rivven_cluster::node::{CallId, Life, Message, NodeInput, Notice, Reply};
+use rivven_cluster::node::{CallId, Life, Message, Notice, Reply};
 use rivven_cluster::raft::{self, Body, Entry, Position};
 use rivven_cluster::session::ClusterTime;
 use rivven_cluster::wire::codec;
@@ -15,7 +15,6 @@ use serde::Serialize;
 use super::fleet::Fleet;
 use super::host::address;
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::Driver as _;
 
 /// The first ID that no host gets.
 const STRANGER: u64 = 1000;
@@ -69,7 +68,7 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
     let halted = fleet.node(host).status().halted;
     for from in senders {
         let Some(message) = draw(fleet, host, from, kind) else { return };
-        fleet.give(host, NodeInput::message(from, message.into()));
+        fleet.inject(host, from, message);
         assert_eq!(fleet.node(host).standing(), before, "{kind:?} from {from} changes no role");
         assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
     }
@@ -96,10 +95,10 @@ fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
         (FormationState::Formed(cluster), Message::Notice { to, token: Token::default(), notice })
     };
     let answer = Message::Formation(formation::Message::Answer { standing, names: None });
-    fleet.give(host, NodeInput::message(from, answer.into()));
+    fleet.inject(host, from, answer);
     let state = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
     let before = state(fleet);
-    fleet.give(host, NodeInput::message(from, next.into()));
+    fleet.inject(host, from, next);
     assert_eq!(state(fleet), before, "a node of another cluster changes neither the verdict nor the log");
 }
 

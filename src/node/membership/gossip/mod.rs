@@ -26,7 +26,6 @@ use crate::base::library_box::LibraryBox;
 use crate::base::machine::Machine;
 use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::description::Description;
-use crate::cluster_state::lineage::Origin;
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
@@ -75,8 +74,9 @@ impl GossipState {
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.plan(cx.config.id, cx.boot, description.encode());
-        // The seeds of a restored node may be those of a cluster that still runs, and that has a member with its ID.
-        let seeds = if is_restored(cx) { Vec::new() } else { config.seeds };
+        // The seeds of a recovered or restored node may be those of a cluster that still runs, and has a member with its ID.
+        let is_survivor = cx.cluster_state.loss().is_some_and(|loss| loss.survivor == cx.config.id);
+        let seeds = if is_survivor { Vec::new() } else { config.seeds };
         let config = swim::Config { address, seeds, ..config };
         let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
@@ -145,12 +145,6 @@ impl Part for GossipState {
         self.own_address.stop();
         self.handle(cx, swim::Input::Leave);
     }
-}
-
-/// Returns whether this node was restored from a backup.
-fn is_restored(cx: &Context) -> bool {
-    cx.cluster_state.descent().is_some_and(|descent| descent.origin == Origin::Restore)
-        && cx.cluster_state.loss().is_some_and(|loss| loss.survivor == cx.config.id)
 }
 
 /// Returns whether the members know that this node leaves, or none is left.

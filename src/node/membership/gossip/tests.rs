@@ -4,7 +4,7 @@ use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{ClusterId, RequestId, Token};
 use crate::base::rng::Seed;
-use crate::cluster_state::lineage::{Generation, Succession};
+use crate::cluster_state::lineage::{Generation, Origin, Succession};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::Config;
 use crate::node::Message;
@@ -278,19 +278,19 @@ fn node_gossips_new_address_after_dns_change() {
 }
 
 #[test]
-fn only_the_restored_node_of_a_restored_cluster_ignores_its_seeds() {
-    for (restored, uses_seeds) in [(1, false), (2, true)] {
+fn only_the_survivor_of_a_recovery_ignores_its_seeds() {
+    for (survivor, uses_seeds) in [(1, false), (2, true)] {
         let mut node = start(tests::formed_at(6));
         let state = &mut node.core.cx.cluster_state;
         let entry = ControlEntry::BeginLineage(ClusterId::new(4)).seal(state.time());
         state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
         let succession = Succession {
-            origin: Origin::Restore,
+            origin: Origin::Recovery,
             new_id: None,
             after: Generation::default(),
             members: Vec::new(),
         };
-        state.succeed(BIRTH.index.next(), id(restored), &succession, 0);
+        state.succeed(BIRTH.index.next(), id(survivor), &succession, 0);
         node.handle(Instant::ORIGIN, Input::WallClock(WALL));
         assert_eq!(lookups(&settle(&mut node)).contains(&"seed:7946"), uses_seeds);
     }

@@ -15,6 +15,9 @@
 //! that receives such an announcement and knows no leader either passes on the new addresses that it knows, so all
 //! members can change their addresses at the same time.
 //!
+//! A node that has its lineage from `join` ignores the nodes of any other, and they ignore it. So it
+//! enters no other cluster, whichever answers at its configured peers.
+//!
 //! # A damaged member
 //!
 //! A member that has lost its disk has forgotten its votes and acknowledgments. The leader therefore *suspends* it
@@ -239,7 +242,7 @@ impl Part for JoinState {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if cx.links.expire_temporary_peers(cx.now) | cx.links.redial(cx.now, &mut cx.outputs) {
+        if cx.links.expire(cx.now) | cx.links.redial(cx.now, &mut cx.outputs) {
             cx.update_links();
         }
         self.announce_if_due(cx);

@@ -18,11 +18,18 @@
 //! None of them withholds a vote or stops a leader without a successor. So Raft's guarantees are unchanged, and a cluster whose
 //! only possible leader is unfit still has one. The controller uses the same reports for the leaders of partitions.
 //!
+//! # Connectivity
+//!
+//! A member that the leader cannot [reach](reach) serves nothing, and loses its partitions. So a voter also outranks the leader
+//! if it reaches the same members and at least one more, and a follower has no priority while it misses a member that its leader
+//! reaches. A member that is down is missed by all, and changes nothing.
+//!
 //! # No flapping
 //!
 //! A voter outranks a slow leader only by a wide margin, for the leader's own load. Load that no follower can measure would still
 //! pass the leadership around. So a node that restarts, stops leading, or loses an election, is on *probation*: it reports no
-//! priority, and at least the delay for which it has resigned. A probation that soon follows another one is twice as long.
+//! priority, at least the delay for which it has resigned, and no reach if it has resigned for that. A probation that soon follows
+//! another one is twice as long.
 //!
 //! # Measuring fitness
 //!
@@ -32,10 +39,13 @@
 //! Nodes of releases before 0.1.4 report no fitness. They take over only from a leader that cannot serve, or is about
 //! 8 s behind.
 
+mod reach;
+
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::reach::Reach;
 use super::changes::MemberTracker;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
@@ -47,9 +57,10 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{Event, Unfitness};
 use crate::raft::{self, BIRTH, Role, SoftState};
 
-/// Consecutive reviews in which a voter must outrank a leader that cannot serve, a slow one, and a fit one.
+/// Consecutive reviews in which a voter must outrank a leader that cannot serve, a slow one, one that misses a member, and a fit one.
 const REVIEWS_IF_UNABLE: u32 = 2;
 const REVIEWS_IF_SLOW: u32 = 4;
+const REVIEWS_IF_CUT_OFF: u32 = 6;
 const REVIEWS_IF_FIT: u32 = 10;
 /// Shortest probation, in longest election timeouts.
 const PROBATION_FACTOR: u32 = 20;
@@ -60,6 +71,7 @@ const DOUBLINGS_MAX: u32 = 5;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Leadership {
     pub(in crate::node) priority: u8,
+    pub(in crate::node) reach: Reach,
     reviews_at: Instant,
     /// Whether the last review found that another voter should campaign first.
     defers: bool,
@@ -80,6 +92,8 @@ struct Probation {
     doublings: u32,
     /// Delay for which the node has resigned.
     delay: Duration,
+    /// Whether it has resigned because it missed a member.
+    was_cut_off: bool,
 }
 
 impl Leadership {
@@ -112,8 +126,12 @@ impl Leadership {
     ) {
         self.reviews_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.forget_expired(cx.now);
-        let own = if cx.now < self.probation.until && !cx.leads() {
+        let is_on_probation = cx.now < self.probation.until && !cx.leads();
+        self.reach.review(cx, self.priority > 0, !(is_on_probation && self.probation.was_cut_off));
+        let own = if is_on_probation {
             Fitness { last_delay: self.probation.delay, ..measured }
+        } else if self.reach.is_below_leader(cx) {
+            measured
         } else {
             Fitness { priority: self.priority, ..measured }
         };
@@ -145,13 +163,26 @@ impl Leadership {
     fn consider_resigning(&mut self, cx: &mut Context, tracker: &MemberTracker, own: Fitness, queued: usize) {
         let timing = &cx.config.timing;
         let successors = tracker.caught_up_successors(cx);
-        let rivals = successors.iter().filter(|node| cx.fitness_of(**node).outranks(&own, timing, queued));
+        let reaches_more = |node: NodeId| {
+            self.reach.is_exceeded_by(node) && cx.fitness_of(node).is_match_for(&own, timing, queued)
+        };
+        let is_cut_off = successors.iter().any(|node| reaches_more(*node));
+        let is_rival = |node: &&NodeId| {
+            if is_cut_off {
+                reaches_more(**node)
+            } else {
+                cx.fitness_of(**node).outranks(&own, timing, queued)
+            }
+        };
+        let rivals = successors.iter().filter(is_rival);
         let count = |node: &NodeId| self.rivals.get(node).map_or(1, |reviews| reviews.saturating_add(1));
         self.rivals = rivals.map(|node| (*node, count(node))).collect();
-        let unfitness = own.unfitness(timing, queued);
+        let handicap = own.unfitness(timing, queued);
+        let unfitness = handicap.or(is_cut_off.then_some(Unfitness::CutOff));
         let needed = match unfitness {
             Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => REVIEWS_IF_UNABLE,
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
+            Some(Unfitness::CutOff) => REVIEWS_IF_CUT_OFF,
             None => REVIEWS_IF_FIT,
             // The shutdown transfers the leadership at its own time.
             Some(Unfitness::ShuttingDown) => return,
@@ -160,13 +191,14 @@ impl Leadership {
         let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
         let Some(to) = successors.into_iter().find(has_lasted) else { return };
         // An older report may be that of an earlier process. A fit leader can wait for the next one.
-        if unfitness.is_none() && !cx.has_just_reported(to) {
+        if handicap.is_none() && !cx.has_just_reported(to) {
             return;
         }
         self.rivals.clear();
         self.attempts = self.attempts.saturating_add(1);
-        let is_slow = unfitness.is_some() && own.obstacle.is_none();
+        let is_slow = handicap.is_some() && own.obstacle.is_none();
         self.probation.delay = if is_slow { own.delay(queued) } else { Duration::ZERO };
+        self.probation.was_cut_off = is_cut_off;
         // To yield to a higher priority is no failure.
         self.contends = unfitness.is_some();
         cx.event(Event::Resigning { to, unfitness });
@@ -206,6 +238,7 @@ impl Part for Leadership {
         if standing.role == Role::Leader {
             self.probation.until = cx.now;
             self.probation.delay = Duration::ZERO;
+            self.probation.was_cut_off = false;
         } else if self.contends && !contends && self.probation.until <= cx.now {
             self.probation.begin(cx);
         }

@@ -59,6 +59,71 @@ fn voter_with_the_highest_priority_takes_over_once() {
     assert_eq!((cluster.leader(), resignations(&cluster)), (first, 1));
 }
 
+/// Drops the messages from one node to another. Their connections stay up.
+fn cut(cluster: &mut Cluster<KeyValue>, from: u64, to: u64) {
+    cluster.cuts.push((from, to));
+}
+
+#[test]
+fn leader_that_cannot_reach_a_member_yields_once_to_the_voter_that_reaches_all() {
+    for (is_outbound, priority) in [(true, 0), (false, 0), (true, 9), (false, 9)] {
+        let mut cluster = three_nodes();
+        let [leader, connected, unreached] = roles(&cluster);
+        set_priority(&mut cluster, leader, priority);
+        let (from, to) = if is_outbound { (leader, unreached) } else { (unreached, leader) };
+        cut(&mut cluster, from, to);
+        cluster.pass(8 * SECOND);
+        assert_eq!(cluster.leader(), connected);
+        let event = Event::Resigning { to: id(connected), unfitness: Some(Unfitness::CutOff) };
+        assert!(cluster.events.contains(&(leader, event)));
+        cluster.pass(300 * SECOND);
+        assert_eq!((cluster.leader(), resignations(&cluster)), (connected, 1));
+
+        cluster.cuts.clear();
+        cluster.pass(10 * SECOND);
+        assert_eq!(cluster.leader(), if priority > 0 { leader } else { connected });
+    }
+}
+
+#[test]
+fn member_that_only_followers_reach_causes_ever_fewer_transfers() {
+    let mut cluster = Cluster::form((1..=4).map(|_| KeyValue::default()).collect());
+    let unreached = cluster.leader() % 4 + 1;
+    for _ in 0..6000 {
+        cluster.cuts = vec![(cluster.leader(), unreached)];
+        cluster.pass(SECOND / 10);
+    }
+    assert!((3..=20).contains(&resignations(&cluster)), "{}", resignations(&cluster));
+}
+
+#[test]
+fn member_that_is_down_causes_no_transfer_and_prevents_none() {
+    let mut cluster = three_nodes();
+    let [leader, preferred, down] = roles(&cluster);
+    cluster.stop(down);
+    cluster.pass(60 * SECOND);
+    cluster.start(down, KeyValue::default()).unwrap();
+    cluster.pass(60 * SECOND);
+    assert_eq!((cluster.leader(), resignations(&cluster)), (leader, 0));
+
+    cluster.stop(down);
+    set_priority(&mut cluster, preferred, 1);
+    cluster.pass(10 * SECOND);
+    assert_eq!(cluster.leader(), preferred);
+}
+
+#[test]
+fn leader_stays_if_each_voter_misses_another_member() {
+    let mut cluster = Cluster::form((1..=4).map(|_| KeyValue::default()).collect());
+    let leader = cluster.leader();
+    let [first, second, third] = [1, 2, 3].map(|step| (leader + step - 1) % 4 + 1);
+    set_priority(&mut cluster, second, 9);
+    cut(&mut cluster, leader, first);
+    cut(&mut cluster, second, third);
+    cluster.pass(300 * SECOND);
+    assert_eq!((cluster.leader(), resignations(&cluster)), (leader, 0));
+}
+
 #[test]
 fn fit_leader_does_not_yield_to_an_outdated_report() {
     let mut cluster = three_nodes();

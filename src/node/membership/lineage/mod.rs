@@ -1,31 +1,19 @@
-//! Compares the [lineage](crate::cluster_state::lineage) of this node with those of its peers.
+//! Compares the [lineage](crate::cluster_state::lineage) of this node with those of its peers, and filters their messages.
 //!
 //! A node greets each link until an answer with its own lineage has arrived. If the lineages differ, it drops the messages of
-//! that peer and reports a problem. If the peer has a later generation of the same cluster, the node stops for good.
-//!
-//! # Whom a node believes
-//!
-//! A false claim would stop a sound cluster. So a revoked node is never believed, nor one that an operator has removed. A
-//! restored backup may be a drill beside production, with the ID of a real member. It is therefore believed only if it has taken
-//! the place of a member: it answers a greeting that was sent to that member's address.
-//!
-//! | later generation by | believed from |
-//! |---|---|
-//! | `recover` | a member, a member before this cluster's own recovery, or any node at a member's address |
-//! | `restore`, or any `recover` after one | any node at a member's address |
-//!
-//! While a member is connected with this node's own lineage, another node with its ID is only a copy, and is not believed.
+//! that peer and reports a problem. Whether a later generation stops this node is decided by its
+//! [sightings](super::sightings).
 //!
 //! # Two nodes with one ID
 //!
-//! The node knows only the ID of a sender. While a member and a foreign node share one, it accepts the messages of both, and
-//! only the QUIC transport tells them apart: see [`Transport::set_lineage`](crate::driver::Transport::set_lineage).
-//! It dials such a foreign node only if their founders differ, and only while it does not reach the member.
+//! A test system has the ID of a real member, so the ID of a sender does not show its cluster. Its *stamp* does: the lineage
+//! that QUIC streams have, and from feature level 7 each [`OpaqueMessage`](crate::node::OpaqueMessage). Without a stamp, the
+//! node drops the messages of an ID that has greeted it with another lineage, unless it is connected to a member with that ID.
+//! A joining node that expects a lineage treats every ID in that way.
 //!
 //! # How the generations meet
 //!
-//! The survivor of a recovery or a restore dials the former members for 30 days. A superseded node tells the other
-//! members, and does not start again, unless its disk fails to record that.
+//! The survivor of a recovery or a restore dials the former members for 30 days, and they dial its address in their directory.
 //!
 //! # Clients
 //!
@@ -50,13 +38,15 @@ use crate::node::{Caller, Peer, Problem};
 use crate::raft;
 
 /// Time for which a node counts as foreign after its last greeting.
-const MEMORY: Duration = Duration::from_secs(10);
+pub(super) const MEMORY: Duration = Duration::from_secs(10);
 /// Maximum number of foreign nodes that are remembered. Further ones are ignored.
-const NODES_MAX: usize = 64;
+pub(super) const NODES_MAX: usize = 64;
 
 /// What this node knows about the lineages of its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Lineages {
+    /// Lineage of the senders of messages without a stamp of their own, as the driver has announced it.
+    pub(in crate::node) stamp: Option<Lineage>,
     /// Links that are up, and have not shown the lineage of this node yet.
     unconfirmed: BTreeSet<PeerName>,
     greets_at: Instant,
@@ -66,12 +56,26 @@ pub(in crate::node) struct Lineages {
     proposes_at: Instant,
 }
 
+/// The cluster from which a message comes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::node) enum Source {
+    Own,
+    Foreign,
+    /// The message or this node has no lineage.
+    Unknown,
+}
+
 /// What a greeting means for the rest of the node.
 #[derive(Debug, PartialEq)]
 pub(in crate::node) enum Finding {
     Nothing,
-    /// The cluster goes on in this later generation.
-    Superseded(Lineage),
+    /// The sender has answered with the lineage of this node.
+    Runs,
+    /// The sender has a later generation of this cluster.
+    LaterGeneration {
+        /// The address at which it has answered, if the greeting is an answer.
+        answered_at: Option<PeerName>,
+    },
     /// A cluster with another ID and the same founders, which was never recovered, counts this node as a member.
     Claimed,
 }
@@ -88,10 +92,25 @@ impl Lineages {
         greet(cx, name);
     }
 
-    /// Checks whether the messages of a node come from another lineage.
-    pub(in crate::node) fn is_foreign(&self, cx: &Context, node: NodeId) -> bool {
-        self.has_greeted_as_foreign(cx, node)
-            && cx.links.reaching(node).all(|name| self.unconfirmed.contains(name))
+    /// Returns what a message shows about the cluster of its sender.
+    pub(in crate::node) fn source_of(
+        &self,
+        cx: &Context,
+        from: NodeId,
+        stamp: Option<Lineage>,
+        message: &PeerMessage,
+    ) -> Source {
+        let greeted =
+            if let PeerMessage::Greeting(greeting) = message { Some(greeting.lineage) } else { None };
+        let is_doubtful = || {
+            (cx.is_joining_lineage() || self.has_greeted_as_foreign(cx, from))
+                && cx.links.reaching(from).all(|name| self.unconfirmed.contains(name))
+        };
+        match greeted.or(stamp).or(self.stamp).zip(cx.lineage()) {
+            Some((theirs, own)) if theirs == own => Source::Own,
+            None if !is_doubtful() => Source::Unknown,
+            Some(_) | None => Source::Foreign,
+        }
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
@@ -105,7 +124,7 @@ impl Lineages {
         from: NodeId,
         greeting: &Greeting,
     ) -> Finding {
-        let Some(own) = cx.cluster_state.lineage() else { return Finding::Nothing };
+        let Some(own) = cx.lineage() else { return Finding::Nothing };
         if is_revoked(cx, from) {
             // An operator may have revoked a lost member. After a restore, only an answer stops that node.
             let is_left_behind = greeting.lineage != own && own.continues(&greeting.lineage);
@@ -114,26 +133,28 @@ impl Lineages {
             }
             return Finding::Nothing;
         }
-        let is_at_link = greeting.is_answer && cx.links.node_at(&greeting.dialed) == Some(from);
-        if greeting.lineage != own {
+        let (is_own, link) = (greeting.lineage == own, &greeting.dialed);
+        let is_at_link = greeting.is_answer && cx.links.node_at(link) == Some(from);
+        if is_at_link && cx.links.set_foreign(link, !is_own) {
+            cx.update_links();
+        }
+        if !is_own {
             self.note_foreign(cx, from, greeting);
-        } else if is_at_link {
-            self.unconfirmed.remove(&greeting.dialed);
+        } else if self.has_greeted_as_foreign(cx, from) {
+            // Nothing else shows which of the two nodes with this ID is to be dialled.
+            cx.add_temporary_peer(from, &greeting.address);
         }
         if !greeting.is_answer {
             answer(cx, from, greeting);
         }
-        let is_former = cx.cluster_state.loss().is_some_and(|loss| loss.former.contains_key(&from));
-        if greeting.lineage == own || (cx.was_removed(from) && !is_former) {
+        if is_own && is_at_link {
+            self.unconfirmed.remove(link);
+            Finding::Runs
+        } else if is_own {
             Finding::Nothing
         } else if greeting.lineage.continues(&own) {
-            let is_known = is_former || cx.membership().is_some_and(|members| members.has_known(from));
-            let has_taken_a_place = is_at_link && is_address_of_member(cx, &greeting.dialed);
-            let is_copy = from == cx.config.id || !self.is_foreign(cx, from);
-            let is_proved =
-                has_taken_a_place || (is_known && !is_copy && greeting.origin == Origin::Recovery);
-            if is_proved { Finding::Superseded(greeting.lineage) } else { Finding::Nothing }
-        } else if greeting.lineage.cluster() != own.cluster() && is_claim(cx, greeting) {
+            Finding::LaterGeneration { answered_at: is_at_link.then(|| link.clone()) }
+        } else if greeting.lineage.cluster() != own.cluster() && is_claim(cx, from, greeting) {
             Finding::Claimed
         } else {
             Finding::Nothing
@@ -146,17 +167,14 @@ impl Lineages {
             self.foreign.insert(from, (greeting.lineage, cx.now + MEMORY));
         }
         // Clusters with different founders compare their ages, which needs a link in each direction.
-        let has_other_founders = greeting.founders.as_ref() != cx.formation.standing().cluster();
-        if !is_member(cx, from) || (has_other_founders && !has_other_route(cx, from, &greeting.address)) {
+        let has_other_founders =
+            greeting.founders.is_some() && greeting.founders.as_ref() != cx.formation.standing().cluster();
+        if (!cx.is_member(from) || has_other_founders) && !has_other_route(cx, from, &greeting.address) {
             cx.add_temporary_peer(from, &greeting.address);
-        } else if cx.links.drop_temporary_peer(from, &greeting.address) {
-            // The transport would send it messages for the member.
-            cx.update_links();
-            if has_other_founders {
-                // The ID counts as foreign until the member names its founders again.
-                let question = PeerMessage::Formation(cx.formation.greeting());
-                cx.send_to(from, question);
-            }
+        } else if has_other_founders && cx.is_member(from) && from != cx.config.id {
+            // The ID counts as foreign until the member names its founders again.
+            let question = PeerMessage::Formation(cx.formation.greeting());
+            cx.send_to(from, question);
         }
     }
 
@@ -175,7 +193,7 @@ impl Lineages {
 
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if cx.cluster_state.descent().is_some() {
+        if cx.lineage().is_some() {
             (!self.unconfirmed.is_empty() && cx.can_send()).then_some(self.greets_at)
         } else {
             (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.proposes_at)
@@ -186,7 +204,7 @@ impl Part for Lineages {
         if self.deadline(cx).is_none_or(|at| cx.now < at) {
             return;
         }
-        if cx.cluster_state.descent().is_none() {
+        if cx.lineage().is_none() {
             self.proposes_at = cx.now + cx.election_timeout();
             let entry = ControlEntry::BeginLineage(draw_id(cx.seed)).seal(cx.cluster_time());
             return cx.handle_raft(raft::Input::Note(entry));
@@ -199,39 +217,36 @@ impl Part for Lineages {
     }
 }
 
-/// Tells the other members of a later generation, which they may not reach themselves.
-pub(in crate::node) fn pass_on(cx: &mut Context, by: Lineage) {
-    for node in cx.links.reached() {
-        if is_member(cx, node) && node != cx.config.id {
-            cx.send_to(node, PeerMessage::Superseded(by));
-        }
-    }
+/// Checks whether this node handles a message from another lineage.
+pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
+    // A joining node would take the founders of the other cluster for those of its own.
+    if cx.raft.is_none() { matches!(message, PeerMessage::Greeting(_)) } else { message.may_cross_lineages() }
 }
 
-fn greet(cx: &mut Context, name: &PeerName) {
+/// Greets the node at a link that is up.
+pub(super) fn greet(cx: &mut Context, name: &PeerName) {
     let node = cx.links.node_at(name).expect("only a link that is up is greeted");
     send(cx, node, name, None);
 }
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.
 fn answer(cx: &mut Context, to: NodeId, greeting: &Greeting) {
-    for link in cx.links.reaching(to).cloned().collect::<Vec<PeerName>>() {
+    for link in cx.links.leading_to(to).cloned().collect::<Vec<PeerName>>() {
         send(cx, to, &link, Some(greeting));
     }
 }
 
 fn send(cx: &mut Context, to: NodeId, link: &PeerName, answered: Option<&Greeting>) {
-    let (Some(lineage), Some(descent)) = (cx.cluster_state.lineage(), cx.cluster_state.descent()) else {
-        return;
-    };
+    let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
         lineage,
-        origin: descent.origin,
+        // A joining node does not know it, and claims the least.
+        origin: cx.cluster_state.descent().map_or(Origin::Restore, |descent| descent.origin),
         founders: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),
         dialed: answered.map_or(link, |greeting| &greeting.dialed).clone(),
         is_answer: answered.is_some(),
-        knows_recipient: is_member(cx, to),
+        knows_recipient: cx.is_member(to),
     };
     if cx.can_send() {
         cx.send_when_durable(Peer::Address(link.clone()), PeerMessage::Greeting(Box::new(greeting)), None);
@@ -239,30 +254,23 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, answered: Option<&Greetin
 }
 
 /// Checks whether a greeting may come from the cluster of which this one is a second bootstrap.
-fn is_claim(cx: &Context, greeting: &Greeting) -> bool {
+fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
     greeting.knows_recipient
+        && !cx.was_removed(from)
+        && cx.cluster_state.descent().is_some_and(|own| own.origin != Origin::Restore)
         && greeting.origin == Origin::Bootstrap
         && greeting.founders.as_ref() == cx.formation.standing().cluster()
 }
 
-/// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`.
+/// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that
+/// has answered with another lineage.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.reaching(node).chain(cx.links.temporary_address(node));
-    node == cx.config.id || routes.any(|name| name != address)
+    node == cx.config.id || routes.any(|name| name != address && !cx.links.is_foreign(name))
 }
 
-fn is_member(cx: &Context, node: NodeId) -> bool {
-    cx.membership().is_some_and(|members| members.contains(node))
-}
-
-fn is_revoked(cx: &Context, node: NodeId) -> bool {
+pub(super) fn is_revoked(cx: &Context, node: NodeId) -> bool {
     cx.access.policy.check_revocations(&Caller::Node(node).into()).is_err()
-}
-
-fn is_address_of_member(cx: &Context, address: &PeerName) -> bool {
-    let mut members = cx.membership().into_iter().flat_map(raft::Membership::members);
-    cx.config.peers.contains(address)
-        || members.any(|node| cx.listed(node).is_some_and(|listing| listing.address == *address))
 }
 
 #[cfg(test)]

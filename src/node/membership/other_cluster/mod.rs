@@ -39,15 +39,12 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{NodeId, Token};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::cluster_state::session::ClusterTime;
 use crate::formation::{FormationState, Refusal, VoterSet};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
 use crate::node::{Event, Notice, Rejection};
-use crate::partition::replicas::io::PartitionRequest;
 use crate::raft::{self, Body, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
@@ -122,6 +119,8 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::ReadIndex(_)
         | PeerMessage::ReadIndexAt { .. }
         | PeerMessage::Probe(_)
+        | PeerMessage::Unreached(_)
+        | PeerMessage::Sighting(_)
         | PeerMessage::Superseded(_)
         | PeerMessage::ProbeAnswer { .. } => true,
         PeerMessage::Formation(_)
@@ -133,45 +132,10 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Introduction(_)
         | PeerMessage::Behind
         | PeerMessage::Greeting(_)
-        | PeerMessage::Stamp(_)
         | PeerMessage::OlderCluster { .. }
         | PeerMessage::ClusterAge { .. }
         | PeerMessage::EqualAges
         | PeerMessage::Unknown => false,
-    }
-}
-
-/// Checks whether a request changes the cluster. Proposals do not count, because their leader checks them.
-fn is_change(request: &RemoteRequest) -> bool {
-    match request {
-        RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,
-        RemoteRequest::Partition { request, .. } => matches!(request, PartitionRequest::Produce(_)),
-        RemoteRequest::Exchange(direction, exchange) => {
-            *direction == Direction::Write || exchange.deletions().next().is_some()
-        }
-        RemoteRequest::Node(request) => matches!(
-            request,
-            NodeRequest::ChangePolicy(_)
-                | NodeRequest::EndSessions(_)
-                | NodeRequest::Enroll(
-                    EnrollmentRequest::Change(_)
-                        | EnrollmentRequest::Admit(_)
-                        | EnrollmentRequest::AdmitProved(..)
-                )
-        ),
-        RemoteRequest::Propose(_)
-        | RemoteRequest::Query(_)
-        | RemoteRequest::QueryStale(_)
-        | RemoteRequest::Status
-        | RemoteRequest::Entries { .. }
-        | RemoteRequest::Members
-        | RemoteRequest::HandOver { .. }
-        | RemoteRequest::WriteFlight
-        | RemoteRequest::Metadata
-        | RemoteRequest::FollowMetadata { .. }
-        | RemoteRequest::Explain { .. }
-        | RemoteRequest::Unknown
-        | RemoteRequest::Illegal => false,
     }
 }
 
@@ -432,15 +396,6 @@ impl OtherClusters {
         let is_on_trial = cx.leads() && self.unknown_leaders.values().any(|trial| trial.is_running(cx));
         if is_on_trial { Err(Rejection::Busy) } else { Ok(()) }
     }
-
-    /// Checks the same for a request, unless it is a proposal or changes nothing.
-    pub(in crate::node) fn check_request(
-        &self,
-        cx: &Context,
-        request: &RemoteRequest,
-    ) -> Result<(), Rejection> {
-        self.check_gives_way(cx).or_else(|rejection| if is_change(request) { Err(rejection) } else { Ok(()) })
-    }
 }
 
 impl Part for OtherClusters {
@@ -511,8 +466,8 @@ fn tell_members(cx: &mut Context, verdict: &PeerMessage) {
 ///
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
 fn report_to_leader(cx: &mut Context, stranger: NodeId) {
-    let leader = cx.leader();
-    if let (Some(to), Some(address)) = (leader, cx.links.reached_at(stranger).cloned())
+    let address = cx.links.leading_to(stranger).next().cloned();
+    if let (Some(to), Some(address)) = (cx.leader(), address)
         && to != cx.config.id
     {
         cx.tell_address(to, stranger, address);

@@ -9,6 +9,7 @@ use crate::base::id::BootId;
 use crate::base::id::{LogIndex, PartitionId, RequestId, Term, TopicId};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
+use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::catch_up;
 use crate::node::tests::cluster::Cluster;
 use crate::node::tests::{elected, formed, hear, id, leader, messages, replies, settle, start};

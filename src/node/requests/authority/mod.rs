@@ -148,7 +148,6 @@ impl Rank {
             | PeerMessage::Formation(_)
             | PeerMessage::Announce { .. }
             | PeerMessage::Greeting(_)
-            | PeerMessage::Stamp(_)
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwards { .. } => Rank::Removed,
             PeerMessage::Notice { .. }
@@ -167,12 +166,14 @@ impl Rank {
             | PeerMessage::Behind
             | PeerMessage::Fitness(_)
             | PeerMessage::CommandLimit(_)
+            | PeerMessage::Unreached(_)
             | PeerMessage::OlderCluster { .. }
             | PeerMessage::ClusterAge { .. }
             | PeerMessage::EqualAges
             | PeerMessage::Unknown => Rank::Client,
             PeerMessage::ReadIndex(_)
             | PeerMessage::Probe(_)
+            | PeerMessage::Sighting(_)
             | PeerMessage::Superseded(_)
             | PeerMessage::Beat(_)
             | PeerMessage::Alterations(_)

@@ -18,9 +18,8 @@ use crate::cluster_state::lineage::Origin;
 use crate::cluster_state::session::Ticket;
 use crate::cluster_state::session::{Release, SessionSelector, Termination};
 use crate::node::backup::data::ExportRequest;
-use crate::node::protocol::message::Greeting;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::message::{Introduction, Probe, RepairRequest};
+use crate::node::protocol::message::{Greeting, Introduction, Probe, RepairRequest, Sighting};
 use crate::node::protocol::request::Submitted;
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{CallId, Config, Event, Input, Life, Limits, Notice, Partitioning, Reply, SnapshotMeta};
@@ -377,8 +376,9 @@ fn every_message_against_every_node() {
         PeerMessage::OlderCluster { .. } => PeerMessage::OlderCluster { node: other, is_final: false }, UNLESS_REMOVED;
         PeerMessage::ClusterAge { .. } => PeerMessage::ClusterAge { time: Default::default(), listing, applied: at }, UNLESS_REMOVED;
         PeerMessage::EqualAges => PeerMessage::EqualAges, UNLESS_REMOVED;
+        PeerMessage::Unreached(_) => PeerMessage::Unreached(Default::default()), UNLESS_REMOVED;
+        PeerMessage::Sighting(_) => PeerMessage::Sighting(Box::new(Sighting { generation: Default::default(), beside: Default::default(), displaced: None })), OF_MEMBERS;
         PeerMessage::Superseded(_) => PeerMessage::Superseded(foreign.lineage), OF_MEMBERS;
-        PeerMessage::Stamp(_) => PeerMessage::Stamp(foreign.lineage), ALWAYS;
         PeerMessage::Unknown => PeerMessage::Unknown, UNLESS_REMOVED;
         // This comes last, because its senders are foreign afterwards.
         PeerMessage::Greeting(_) => PeerMessage::Greeting(Box::new(foreign.clone())), ALWAYS;

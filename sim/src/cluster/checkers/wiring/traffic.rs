@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use rivven_cluster::access::ACCESS_CONTROL;
-use rivven_cluster::node::{Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
+use rivven_cluster::node::{Event, Halt, Input, Message, Output, Reply, WriteBatch};
 use rivven_cluster::partition::replicas::io;
 use rivven_cluster::raft::{Entry, Role, SoftState};
 use rivven_cluster::session::command_in;
@@ -139,9 +139,9 @@ impl Checkers {
                 self.judge(Rule::SessionIds, verdict);
             }
             Output::Write(batch) => self.begins_write(node, batch),
-            Output::Send { to: Peer::Node(to), message: Message::Raft(message) } => {
+            Output::Send { message: Message::Raft(message), .. } => {
                 self.read_leases.sends(node, message);
-                let verdict = self.promises.send(node, to.value(), message);
+                let verdict = self.promises.send(node, message.to.value(), message);
                 self.judge(Rule::DurablePromise, verdict);
             }
             Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {

@@ -3,7 +3,7 @@
 use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::WriteId;
-use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
+use rivven_cluster::node::{Caller, Input, Lineage, Message, Reply, Request};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::swim::{CallId, Question};
 
@@ -15,8 +15,8 @@ pub(super) const FIRST_CLIENT: u64 = 2000;
 /// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A message arrives at a host. `ids` are those of its sender and its receiver.
-    Message { ids: (u64, u64), to: u64, message: Message },
+    /// A message arrives at a host.
+    Message { envelope: Envelope, to: u64, message: Message },
     /// The link between two hosts can take more of the messages that wait for it.
     LinkFree { path: (u64, u64) },
     /// A node dials a peer.
@@ -101,6 +101,14 @@ impl Event {
             _ => None,
         }
     }
+}
+
+/// What the connection of a message tells: the IDs of both nodes, and the lineage of the sender.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Envelope {
+    pub(super) sender: u64,
+    pub(super) receiver: u64,
+    pub(super) stamp: Option<Lineage>,
 }
 
 /// One attempt of a client to carry out a request.

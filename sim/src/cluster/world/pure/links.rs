@@ -15,7 +15,7 @@ use rivven_cluster::raft::{self, Body};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
-use super::event::Attempt;
+use super::event::{Attempt, Envelope};
 use crate::cluster::observe::questions::{answers, questions};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
@@ -36,7 +36,7 @@ const REPETITIONS_MAX: u64 = 2;
 #[derive(Debug)]
 pub(super) enum LinkMessage {
     /// A message between two node IDs.
-    Message((u64, u64), Message),
+    Message(Envelope, Message),
     /// A request, and the time by which the client needs a connection for it.
     Request(Attempt, Request, u64),
     Reply(Attempt, Reply),
@@ -288,7 +288,7 @@ mod tests {
 
     fn of_raft(body: Body) -> LinkMessage {
         let message = raft::Message { to: NodeId::new(2).unwrap(), term: Term::new(1), body };
-        LinkMessage::Message((1, 2), Message::Raft(message))
+        LinkMessage::Message(Envelope { sender: 1, receiver: 2, stamp: None }, Message::Raft(message))
     }
 
     /// Returns a message that takes a little more than 400 ms at 1 Mbit/s.

@@ -371,7 +371,7 @@ impl<A: Application> World<A> {
             }
         }
         match event {
-            Event::Message { ids, to, message } => self.message_arrives(ids, to, message),
+            Event::Message { envelope, to, message } => self.message_arrives(envelope, to, message),
             Event::LinkFree { path } => self.link_is_free(path),
             Event::Dial { node, process, peer } => self.dial(node, process, peer),
             Event::LinkLost { node, process, peer } => self.link_is_lost(node, process, peer),

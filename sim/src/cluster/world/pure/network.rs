@@ -3,7 +3,7 @@
 use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
-use super::event::Event;
+use super::event::{Envelope, Event};
 use super::links::{LinkMessage, Sent};
 use super::{World, link_key};
 use crate::cluster::app::Application;
@@ -24,11 +24,16 @@ impl<A: Application> World<A> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let is_reported = message.lane() != Lane::Records;
         let sender = self.identity(from);
+        let stamp = self.host(from).node().and_then(|node| node.lineage());
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let is_sent = route.is_some_and(|(host, id)| {
             let receiver = self.receiver(host, id, &message);
-            receiver
-                .is_none_or(|host| self.transmit((from, host), LinkMessage::Message((sender, id), message)))
+            receiver.is_none_or(|host| {
+                self.transmit(
+                    (from, host),
+                    LinkMessage::Message(Envelope { sender, receiver: id, stamp }, message),
+                )
+            })
         });
         match to {
             Peer::Node(id) if is_reported && !is_sent => Some(id.value()),
@@ -109,22 +114,26 @@ impl<A: Application> World<A> {
 
     /// Decides the fate of a parcel whose last byte leaves at a time.
     fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: LinkMessage) {
-        let LinkMessage::Message(ids, message) = parcel else { return self.carry((from, to), at, parcel) };
+        let LinkMessage::Message(envelope, message) = parcel else {
+            return self.carry((from, to), at, parcel);
+        };
         let fate = self.fate(from, to, || length_of(&message));
         let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
         // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
         if let Some(Host(to)) = misdelivered_to
             && level_of(&message) <= self.host(to).features
         {
-            let ids = (ids.0, self.identity(to));
-            self.queue.push(at + delay * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+            let envelope = Envelope { receiver: self.identity(to), ..envelope };
+            self.queue
+                .push(at + delay * MICROSECOND, Event::Message { envelope, to, message: message.clone() });
         }
         let Some(message) = damaged(message, damage) else { return };
         if let Some(again) = again {
-            self.queue.push(at + again * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+            self.queue
+                .push(at + again * MICROSECOND, Event::Message { envelope, to, message: message.clone() });
         }
         let at = self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes);
-        self.queue.push(at, Event::Message { ids, to, message });
+        self.queue.push(at, Event::Message { envelope, to, message });
     }
 
     /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
@@ -156,7 +165,8 @@ impl<A: Application> World<A> {
         fate
     }
 
-    pub(super) fn message_arrives(&mut self, (sender, receiver): (u64, u64), to: u64, message: Message) {
+    pub(super) fn message_arrives(&mut self, envelope: Envelope, to: u64, message: Message) {
+        let Envelope { sender, receiver, stamp } = envelope;
         if receiver != self.identity(to) {
             // The connection was to the node that had this address before.
             return;
@@ -169,6 +179,13 @@ impl<A: Application> World<A> {
                 self.checkers.input(self.roster.id(to), &input);
             }
             return;
+        }
+        // The QUIC server announces the lineage that the stream of a message has named.
+        if let Some(process) = &mut self.host(to).process
+            && process.node().is_some()
+            && core::mem::replace(&mut process.stamp, stamp) != stamp
+        {
+            self.feed(to, Input::stamp(node_id(receiver), stamp));
         }
         self.deliver(to, input);
     }

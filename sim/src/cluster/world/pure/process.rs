@@ -8,7 +8,7 @@ use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
 use rivven_cluster::formation::Founding;
 use rivven_cluster::id::{PartitionId, RequestId};
-use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Node, Output, Peer, StartError};
+use rivven_cluster::node::{Config, Durable, Halt, Image, Input, Lineage, Node, Output, Peer, StartError};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
@@ -48,6 +48,8 @@ pub(super) struct Process<M> {
     pub(super) claims: Claims,
     /// The last sender that was announced to the node.
     pub(super) announced: Option<Sender>,
+    /// The last lineage of a peer that was announced to it.
+    pub(super) stamp: Option<Lineage>,
     /// Whether the state machine runs off the node's task, and whether the end of its task is scheduled.
     is_offloaded: bool,
     is_executing: bool,
@@ -114,6 +116,7 @@ impl<M: StateMachine> Process<M> {
             requests: SortedMap::new(),
             claims: Claims::default(),
             announced: None,
+            stamp: None,
             is_offloaded: false,
             is_executing: false,
             leaves_by: None,

@@ -1,0 +1,32 @@
+//! Runs drills and recovered copies beside a production cluster, whose operator makes no mistake with that cluster.
+//!
+//! The test systems use any free host, and often a retired one. Production restarts, moves, replaces its members, and
+//! sometimes has a real disaster. Superseded nodes are resumed.
+//!
+//! ```text
+//!   operator ─► site: production and the test systems ─► places: has a member's place been taken? ─► the rule
+//! ```
+//!
+//! The rule: *a cluster in which no member's place has been taken loses neither availability nor a member.* Conversely, the
+//! nodes that a real recovery has left behind acknowledge nothing once they have met it, and halt.
+
+mod marks;
+mod operator;
+mod places;
+mod site;
+
+use rivven_cluster::rng::Seed;
+
+use self::marks::Mark;
+use self::site::Site;
+use super::fleet::Fleet;
+use crate::components::Outcome;
+use crate::kit::runtime::panics::caught;
+
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), narrates));
+    let result = caught(|| operator::operate(&mut site));
+    Outcome { trace: 0, marks: site.marks.including(Mark::ALL), violation: result.err() }
+}

@@ -1,0 +1,380 @@
+//! Draws what the operator does to production, and to the test systems beside it.
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Caller, Lineage, Reply, Request, Storage as _};
+use rivven_cluster::raft::Step;
+
+use super::marks::Mark;
+use super::places::Places;
+use super::site::{HOSTS, Site};
+use crate::cluster::world::identities::node_id;
+use crate::components::clusters::host::{Host, Succession, address};
+
+const STEPS: usize = 12;
+/// Time after which the nodes that a recovery has left behind have met it, and the time in which they halt, in milliseconds.
+const MEETING: u64 = 1000;
+const HALTING: u64 = 7000;
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    BackUp,
+    Replace,
+    Move,
+    Restart,
+    RestartAll,
+    /// A member is cut off from the others, but not from the test systems.
+    Isolate,
+    Drill,
+    JoinDrill,
+    /// A test system uses the host of a member that is down.
+    BorrowHost,
+    Disaster,
+}
+
+const ACTIONS: [(Action, usize); 10] = [
+    (Action::BackUp, 1),
+    (Action::Replace, 4),
+    (Action::Move, 1),
+    (Action::Restart, 4),
+    (Action::RestartAll, 2),
+    (Action::Isolate, 2),
+    (Action::Drill, 4),
+    (Action::JoinDrill, 3),
+    (Action::BorrowHost, 1),
+    (Action::Disaster, 1),
+];
+
+struct Operator<'a> {
+    site: &'a mut Site,
+    /// Copies of the members, from various times.
+    backups: Vec<Host>,
+    last_id: u64,
+}
+
+/// Sets up production, and takes the steps of a seed.
+pub(super) fn operate(site: &mut Site) {
+    let actions: Vec<Action> =
+        ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
+    let mut operator = Operator { site, backups: Vec::new(), last_id: 0 };
+    operator.found();
+    for _ in 0..STEPS {
+        let action = operator.site.fleet.pick(&actions);
+        operator.act(action);
+        let calm = operator.site.fleet.pick(&[0, 1000, 4000, 4000, 8000]);
+        operator.site.pass_millis(calm);
+        operator.site.check_service();
+        if operator.site.places.is_taken {
+            operator.repair();
+        }
+    }
+}
+
+impl Operator<'_> {
+    fn act(&mut self, action: Action) {
+        let member = self.draw_member();
+        self.site.fleet.narrate(self.site.members[&member], format_args!("{action:?}"));
+        match action {
+            Action::BackUp => self.back_up(),
+            Action::Replace => self.replace(member),
+            Action::Move => {
+                let host = self.free_host();
+                self.site.stop_member(member);
+                self.start(member, host);
+            }
+            Action::Restart => self.restart(&[member]),
+            Action::RestartAll => self.restart(&self.members()),
+            Action::Isolate => self.isolate(member),
+            Action::Drill => {
+                let host = self.free_host();
+                self.drill(host);
+            }
+            Action::JoinDrill => self.join_drill(),
+            Action::BorrowHost => self.borrow_host(member),
+            Action::Disaster => self.survive(member),
+        }
+    }
+
+    fn members(&self) -> Vec<NodeId> {
+        self.site.members.keys().copied().collect()
+    }
+
+    fn draw_member(&mut self) -> NodeId {
+        let members = self.members();
+        self.site.fleet.pick(&members)
+    }
+
+    /// Returns a host without a member, and often a retired one. A test system on it is stopped.
+    fn free_host(&mut self) -> u64 {
+        let site = &mut *self.site;
+        let mut hosts: Vec<u64> =
+            (1..=HOSTS).filter(|host| !site.members.values().any(|it| it == host)).collect();
+        let is_idle = |host: &u64| !site.fleet.links.contains_key(host);
+        let retired: Vec<u64> =
+            hosts.iter().copied().filter(|host| site.used.contains(host) && is_idle(host)).collect();
+        if !retired.is_empty() && site.fleet.draws.chance(2, 3) {
+            hosts = retired;
+        }
+        let host = site.fleet.pick(&hosts);
+        site.fleet.stop(host);
+        host
+    }
+
+    /// Founds production with all of its members, or with one that the others join.
+    fn found(&mut self) {
+        let size = self.site.fleet.pick(&[3, 3, 3, 5]);
+        self.last_id = self.site.fleet.pick(&[1, size]);
+        let founders: Vec<u64> = (1..=self.last_id).collect();
+        for host in founders.iter().copied() {
+            self.site.start_member(host, self.site.new_node(node_id(host), host, &founders, None));
+        }
+        self.site.wait_for("it has a lineage", |site| {
+            site.production = site.fleet.node(1).lineage();
+            site.production.is_some()
+        });
+        for host in self.last_id + 1..=size {
+            self.join(host);
+        }
+        self.site.check_service();
+        self.back_up();
+    }
+
+    fn back_up(&mut self) {
+        let member = self.draw_member();
+        self.backups.push(self.site.fleet.hosts[&self.site.members[&member]].clone());
+    }
+
+    fn join(&mut self, host: u64) {
+        self.last_id += 1;
+        let site = &mut *self.site;
+        let peers: Vec<u64> = site.members.values().copied().collect();
+        site.start_member(host, site.new_node(node_id(self.last_id), host, &peers, site.production));
+        site.check_service();
+    }
+
+    /// Starts a stopped member on a host.
+    fn start(&mut self, member: NodeId, host: u64) {
+        let mut installed = self.site.fleet.hosts[&self.site.members[&member]].clone();
+        installed.config.address = address(host);
+        self.site.start_member(host, installed);
+    }
+
+    fn restart(&mut self, members: &[NodeId]) {
+        for member in members {
+            self.site.stop_member(*member);
+        }
+        let downtime = self.site.fleet.pick(&[0, 1000, 6000]);
+        self.site.pass_millis(downtime);
+        for member in members {
+            if downtime > 4000 && self.site.places.has_known_copy(&self.site.fleet, *member) {
+                self.site.marks.add(Mark::CopyOutlivedMember, 1);
+            }
+            self.start(*member, self.site.members[member]);
+            let delay = self.site.fleet.pick(&[0, 0, 1000, 5000]);
+            self.site.pass_millis(delay);
+        }
+    }
+
+    fn isolate(&mut self, member: NodeId) {
+        let site = &mut *self.site;
+        site.fleet.isolated =
+            site.members.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
+        let duration = site.fleet.pick(&[2000, 3600, 6000]);
+        site.pass_millis(duration);
+        site.fleet.isolated.clear();
+    }
+
+    /// Adds a member and removes one. Another one may miss that, and return when a test system has the retired host.
+    fn replace(&mut self, member: NodeId) {
+        let host = self.free_host();
+        self.join(host);
+        if self.site.places.is_taken {
+            self.repair();
+        }
+        let sleeper =
+            Some(self.draw_member()).filter(|it| *it != member && self.site.fleet.draws.chance(1, 3));
+        let sleeper = sleeper.filter(|it| !self.site.places.would_be_taken(&self.site.fleet, *it));
+        if let Some(sleeper) = sleeper {
+            self.site.stop_member(sleeper);
+        }
+        let retired = self.site.members[&member];
+        self.remove(member);
+        if let Some(sleeper) = sleeper {
+            self.drill(retired);
+            self.start(sleeper, self.site.members[&sleeper]);
+        }
+    }
+
+    fn remove(&mut self, member: NodeId) {
+        let site = &mut *self.site;
+        let host = site.members[&member];
+        // It halts when it learns of its removal, and may lead until then.
+        site.stopped.insert(member);
+        let is_removed =
+            |site: &Site, host: u64| site.fleet.node(host).cluster_state().directory().find(member).is_none();
+        site.wait_for("it removes a member", |site| {
+            let hosts = site.serving_hosts();
+            let leaders = site.fleet.processes.leaders();
+            if let Some(leader) = leaders.into_iter().find(|it| *it == host || hosts.contains(it)) {
+                site.fleet.ask(leader, Caller::Operator, Request::ChangeMembers(vec![Step::Remove(member)]));
+            }
+            hosts.into_iter().all(|host| is_removed(site, host))
+        });
+        site.stop_member(member);
+        site.members.remove(&member);
+    }
+
+    /// Starts a test system from a backup.
+    fn drill(&mut self, host: u64) {
+        let fleet = &mut self.site.fleet;
+        let mut installed = fleet.pick(&self.backups);
+        let succession = fleet.pick(&[Succession::Recover, Succession::Restore]);
+        let is_independent = fleet.draws.chance(1, 3);
+        installed.config.address = address(host);
+        fleet.begin_generation(&mut installed, succession, is_independent);
+        fleet.install(host, installed);
+        let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
+        self.site.places.add_rival(lineage, succession == Succession::Recover);
+        self.site.marks.add(Mark::Independent, is_independent.into());
+        self.site.marks.add(Mark::RetiredHost, self.site.used.contains(&host).into());
+    }
+
+    /// Adds a node to a test system. Its ID may be that of a member of production.
+    fn join_drill(&mut self) {
+        let host = self.free_host();
+        let site = &mut *self.site;
+        let mut leaders = site.fleet.processes.leaders();
+        leaders.retain(|leader| site.fleet.node(*leader).lineage() != site.production);
+        if leaders.is_empty() {
+            return self.drill(host);
+        }
+        let leader = site.fleet.pick(&leaders);
+        let node = site.fleet.node(leader);
+        let is_unused = |id: &NodeId| node.membership().is_some_and(|members| !members.has_known(*id));
+        let id = (1..=u64::MAX).map(node_id).find(is_unused).expect("few IDs are used");
+        let joiner = site.new_node(id, host, &[leader], node.lineage());
+        site.fleet.install(host, joiner);
+        site.marks.add(Mark::DrillJoined, 1);
+        site.marks.add(Mark::RetiredHost, site.used.contains(&host).into());
+    }
+
+    fn borrow_host(&mut self, member: NodeId) {
+        let host = self.site.members[&member];
+        self.site.stop_member(member);
+        let installed = self.site.fleet.hosts[&host].clone();
+        self.drill(host);
+        self.site.pass_millis(HALTING);
+        self.site.start_member(host, installed);
+    }
+
+    /// Stops the test systems, and resumes the members that one of them has halted.
+    fn repair(&mut self) {
+        let site = &mut *self.site;
+        for host in site.fleet.running() {
+            if !site.members.values().any(|it| *it == host) {
+                site.fleet.stop(host);
+            }
+        }
+        // The members still count what they have seen, and tell each other.
+        site.pass_millis(HALTING);
+        let mut resumed = 0;
+        for (member, host) in site.members.clone() {
+            site.stop_member(member);
+            resumed += u64::from(resume(site.fleet.hosts.get_mut(&host).expect("a member has a host")));
+        }
+        for member in self.members() {
+            self.start(member, self.site.members[&member]);
+        }
+        self.site.marks.add(Mark::Displaced, resumed.min(1));
+        self.site.places = Places::default();
+        self.site.check_service();
+        self.site.marks.add(Mark::ResumedProduction, resumed.min(1));
+    }
+
+    /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
+    fn survive(&mut self, survivor: NodeId) {
+        let size = self.site.members.len();
+        // Right after a move, a member's host is a new address to the others, where they need not meet or believe anyone.
+        let can_meet = self.site.are_addresses_listed();
+        for member in self.members() {
+            self.site.stop_member(member);
+        }
+        let succession =
+            self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
+        let mut installed = self.site.fleet.hosts[&self.site.members[&survivor]].clone();
+        let has_moved = succession == Succession::Recover && self.site.fleet.draws.chance(1, 2);
+        // A backup can also be restored on the host of another member, and its own node can then return.
+        let displaced = if succession == Succession::Restore { self.draw_member() } else { survivor };
+        let host = if has_moved { self.free_host() } else { self.site.members[&displaced] };
+        installed.config.address = address(host);
+        let mut lost = Vec::new();
+        for member in self.members().into_iter().filter(|member| *member != displaced) {
+            let mut node = self.site.fleet.hosts[&self.site.members[&member]].clone();
+            // Nodes that have all moved cannot find each other.
+            if !has_moved && displaced == survivor && self.site.fleet.draws.chance(1, 3) {
+                let elsewhere = self.free_host();
+                node.config.address = address(elsewhere);
+                self.site.members.insert(member, elsewhere);
+            }
+            lost.push((self.site.members[&member], node));
+        }
+        let site = &mut *self.site;
+        // The test systems are of the lost cluster, and a second later, their generations are earlier ones.
+        for host in site.fleet.running() {
+            site.fleet.stop(host);
+        }
+        site.pass_millis(1000);
+        site.fleet.begin_generation(&mut installed, succession, false);
+        let earlier = site.production.take().expect("production has a lineage");
+        site.members.clear();
+        site.places = Places::default();
+        site.start_member(host, installed);
+        site.production = site.fleet.node(host).lineage();
+        if can_meet {
+            self.bring_back(earlier, lost);
+        }
+        while self.site.members.len() < size {
+            let host = self.free_host();
+            self.join(host);
+        }
+        self.backups.clear();
+        self.back_up();
+    }
+
+    /// Starts the lost nodes, and checks that they halt. They may be resumed, and must then halt again.
+    fn bring_back(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
+        let site = &mut *self.site;
+        for is_resumed in [false, true].into_iter().take(site.fleet.pick(&[1, 2])) {
+            for (host, mut node) in lost.clone() {
+                assert_eq!(
+                    resume(&mut node),
+                    is_resumed,
+                    "the disk of host {host} records why it has halted"
+                );
+                site.fleet.install(host, node);
+            }
+            site.pass_millis(MEETING);
+            let mut requests = Vec::new();
+            for _ in 0..HALTING / 1000 {
+                requests
+                    .extend(site.fleet.hosts_of(earlier).into_iter().map(|host| site.fleet.propose(host)));
+                site.pass_millis(1000);
+            }
+            let is_done = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
+            assert!(
+                !requests.iter().any(is_done),
+                "lost nodes have acknowledged a command beside their successor"
+            );
+            assert!(site.fleet.hosts_of(earlier).is_empty(), "lost nodes still run beside their successor");
+            site.marks.add(if is_resumed { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
+            for (host, node) in &mut lost {
+                *node = site.fleet.hosts[host].clone();
+            }
+        }
+    }
+}
+
+/// Undoes the halt of a superseded node. Returns whether it was one.
+fn resume(host: &mut Host) -> bool {
+    let batch = host.disk.recover().expect("memory does not fail").resume();
+    batch.is_some_and(|batch| host.disk.write(&batch).is_ok())
+}

@@ -1,0 +1,93 @@
+//! Knows from the hosts themselves whether a later generation has taken the place of a member of production.
+
+use std::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::Lineage;
+use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::time::Instant;
+
+use crate::components::clusters::fleet::Fleet;
+use crate::components::clusters::host::Link;
+
+/// Time for which production must see a generation beside a member, while it has a leader, before it must remember that.
+const OBSERVATION: Duration = Duration::from_secs(3);
+
+/// A test system that is a later generation of production.
+struct Rival {
+    lineage: Lineage,
+    /// Whether `recover` has made it, so that its nodes claim the identities of members.
+    is_recovered: bool,
+    /// Time for which production has seen it beside each member, without a break until that was long enough.
+    seen_beside: SortedMap<NodeId, Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct Places {
+    rivals: Vec<Rival>,
+    observed_at: Instant,
+    /// Whether a place has been taken since the operator last repaired production.
+    pub(super) is_taken: bool,
+}
+
+impl Places {
+    pub(super) fn add_rival(&mut self, lineage: Lineage, is_recovered: bool) {
+        self.rivals.push(Rival { lineage, is_recovered, seen_beside: SortedMap::new() });
+    }
+
+    /// Forgets what production has seen, except beside one member. Below feature level 7, it keeps that only in memory.
+    pub(super) fn forget_except(&mut self, member: NodeId) {
+        for rival in &mut self.rivals {
+            rival.seen_beside.retain(|node, _| *node == member);
+        }
+    }
+
+    /// Returns whether a recovered copy of this member runs, which production knows as a copy.
+    pub(super) fn has_known_copy(&self, fleet: &Fleet, member: NodeId) -> bool {
+        self.rivals.iter().any(|rival| rival.is_copy_for(member) && rival.has_identity_of(fleet, member))
+    }
+
+    /// Returns whether a test system has the identity of this member, whatever production knows of it.
+    pub(super) fn would_be_taken(&self, fleet: &Fleet, member: NodeId) -> bool {
+        self.rivals.iter().any(|rival| rival.has_identity_of(fleet, member))
+    }
+
+    /// Looks at the hosts. `members` has the host of each member of production.
+    pub(super) fn observe(&mut self, fleet: &Fleet, production: Lineage, members: &SortedMap<NodeId, u64>) {
+        let elapsed = fleet.processes.now.saturating_since(self.observed_at);
+        self.observed_at = fleet.processes.now;
+        let running = fleet.hosts_of(production);
+        let has_leader = fleet.processes.leaders().iter().any(|host| running.contains(host));
+        for rival in self.rivals.iter_mut().filter(|rival| rival.lineage.continues(&production)) {
+            let hosts = fleet.hosts_of(rival.lineage);
+            let is_seen = has_leader && hosts.iter().any(|host| reaches_any(fleet, *host, &running));
+            for (member, home) in members.iter() {
+                // Across a network partition, no node can tell a member that runs from a lost one.
+                let runs = running.contains(home) && fleet.isolated.is_empty();
+                if !rival.is_copy_for(*member) {
+                    let time = rival.seen_beside.entry(*member).or_default();
+                    *time = if runs && is_seen { *time + elapsed } else { Duration::ZERO };
+                }
+                let is_in_place = hosts.contains(home) || rival.has_identity_of(fleet, *member);
+                self.is_taken |= is_in_place && !runs && !rival.is_copy_for(*member);
+            }
+        }
+    }
+}
+
+impl Rival {
+    fn has_identity_of(&self, fleet: &Fleet, member: NodeId) -> bool {
+        self.is_recovered
+            && fleet.hosts_of(self.lineage).into_iter().any(|host| fleet.node(host).id() == member)
+    }
+
+    fn is_copy_for(&self, member: NodeId) -> bool {
+        self.seen_beside.get(&member).is_some_and(|time| *time >= OBSERVATION)
+    }
+}
+
+/// Checks whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
+fn reaches_any(fleet: &Fleet, host: u64, others: &[u64]) -> bool {
+    let is_reached = |other: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*other));
+    others.iter().any(|other| fleet.node(*other).id() != fleet.node(host).id() && is_reached(other))
+}

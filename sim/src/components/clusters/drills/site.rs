@@ -1,0 +1,174 @@
+//! The hosts of production and of its test systems, and the rule that judges production.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Config, Lineage, MemoryStorage, Partitioning, Reply};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::sorted_map::SortedMap;
+use rivven_cluster::state_machine::Rules;
+
+use super::places::Places;
+use crate::cluster::world::identities::node_id;
+use crate::components::Counts;
+use crate::components::clusters::fleet::Fleet;
+use crate::components::clusters::host::{Host, address};
+use crate::components::clusters::journal::Journal;
+
+/// Hosts are numbered from 1 to this.
+pub(super) const HOSTS: u64 = 10;
+/// Lowest feature level that records a copy in the log.
+const COPIES_RECORDED: u16 = 7;
+/// Interval at which the rule is checked, in milliseconds.
+const INTERVAL: u64 = 200;
+/// Time in which a sound cluster serves again after a step of its operator, in milliseconds.
+const PATIENCE: u64 = 12_000;
+
+pub(super) struct Site {
+    pub(super) fleet: Fleet,
+    pub(super) marks: Counts,
+    pub(super) places: Places,
+    /// The lineage of production, once it has one.
+    pub(super) production: Option<Lineage>,
+    /// The host of each member of production.
+    pub(super) members: SortedMap<NodeId, u64>,
+    /// Members that the operator has stopped, or is about to remove.
+    pub(super) stopped: BTreeSet<NodeId>,
+    /// Hosts that production has used.
+    pub(super) used: BTreeSet<u64>,
+    template: Host,
+}
+
+impl Site {
+    pub(super) fn new(mut fleet: Fleet) -> Site {
+        fleet.dns = (1..=HOSTS).map(|host| (address(host), host)).collect();
+        let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
+        config.timing.heartbeat_interval = Duration::from_millis(160);
+        config.limits.founding_delay = Duration::from_millis(400);
+        config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
+        config.limits.retained_entries = 2;
+        config.limits.feature_level_max = fleet.pick(&[6, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
+        config.partitioning = fleet.draws.chance(1, 4).then(Partitioning::default);
+        let binary = Journal { rules: Rules::default(), commands: Vec::new() };
+        Site {
+            fleet,
+            marks: Counts::default(),
+            places: Places::default(),
+            production: None,
+            members: SortedMap::new(),
+            stopped: BTreeSet::new(),
+            used: BTreeSet::new(),
+            template: Host { config, binary, disk: MemoryStorage::default(), expected_lineage: None },
+        }
+    }
+
+    /// Returns a new node, as `join` sets it up: it has the addresses of the members, and their lineage.
+    pub(super) fn new_node(&self, id: NodeId, host: u64, peers: &[u64], lineage: Option<Lineage>) -> Host {
+        let peers = peers.iter().copied().filter(|peer| *peer != host).map(address).collect();
+        let config = Config { id, address: address(host), peers, ..self.template.config.clone() };
+        Host { config, expected_lineage: lineage, ..self.template.clone() }
+    }
+
+    pub(super) fn start_member(&mut self, host: u64, installed: Host) {
+        self.members.insert(installed.config.id, host);
+        self.stopped.remove(&installed.config.id);
+        self.used.insert(host);
+        self.fleet.install(host, installed);
+    }
+
+    pub(super) fn stop_member(&mut self, member: NodeId) {
+        self.stopped.insert(member);
+        self.fleet.stop(self.members[&member]);
+        if self.template.config.limits.feature_level_max < COPIES_RECORDED {
+            self.places.forget_except(member);
+        }
+    }
+
+    /// Returns the hosts of the members that should run.
+    pub(super) fn serving_hosts(&self) -> Vec<u64> {
+        self.members.iter().filter(|(node, _)| !self.stopped.contains(node)).map(|(_, host)| *host).collect()
+    }
+
+    /// Checks that the directory of each member has the present addresses of all.
+    pub(super) fn are_addresses_listed(&self) -> bool {
+        self.serving_hosts().into_iter().all(|host| {
+            let directory = self.fleet.node(host).cluster_state().directory();
+            // A founder that is not listed yet began on the host with its number.
+            let known =
+                |node: NodeId| directory.find(node).map_or(address(node.value()), |it| it.address.clone());
+            self.members.iter().all(|(node, home)| known(*node) == address(*home))
+        })
+    }
+
+    pub(super) fn leader(&self) -> Option<u64> {
+        let hosts = self.serving_hosts();
+        self.fleet.processes.leaders().into_iter().find(|host| hosts.contains(host))
+    }
+
+    /// Lets time pass, and checks that production loses no member.
+    pub(super) fn pass_millis(&mut self, millis: u64) {
+        for _ in 0..millis.div_ceil(INTERVAL) {
+            self.fleet.pass_millis(INTERVAL);
+            if let Some(production) = self.production {
+                self.places.observe(&self.fleet, production, &self.members);
+            }
+            if !self.places.is_taken {
+                self.check_members();
+            }
+        }
+    }
+
+    /// Waits for something that a sound cluster achieves. Gives up if a place is taken.
+    pub(super) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Site) -> bool) {
+        for _ in 0..PATIENCE / INTERVAL {
+            if self.places.is_taken || holds(self) {
+                return;
+            }
+            self.pass_millis(INTERVAL);
+        }
+        panic!("no member's place was taken, but production has waited in vain until {what}");
+    }
+
+    /// Checks that production is available: each running member is a ready voter, and applies a new command.
+    pub(super) fn check_service(&mut self) {
+        self.wait_for("all of its nodes are ready", |site| {
+            let is_ready = |host: &u64| site.fleet.node(*host).health().ready.is_ok();
+            site.leader().is_some() && site.serving_hosts().iter().all(is_ready)
+        });
+        let mut request = None;
+        let mut index = None;
+        self.wait_for("it commits a command", |site| {
+            match request.map(|id| site.fleet.replies.get(&id)) {
+                Some(Some(Reply::Done { at, .. })) => index = Some(at.index),
+                Some(None) => {}
+                Some(Some(_)) | None => request = site.leader().map(|leader| site.fleet.propose(leader)),
+            }
+            index.is_some()
+        });
+        self.wait_for("all of its nodes apply a command", |site| {
+            site.serving_hosts().into_iter().all(|host| Some(site.fleet.processes.applied(host)) >= index)
+        });
+    }
+
+    fn check_members(&self) {
+        for host in self.serving_hosts() {
+            assert!(
+                self.fleet.links.contains_key(&host),
+                "no member's place was taken, but host {host} has halted"
+            );
+            let node = self.fleet.node(host);
+            let is_elsewhere =
+                node.lineage().zip(self.production).is_some_and(|(theirs, ours)| theirs != ours);
+            assert!(!is_elsewhere, "the member on host {host} has entered another cluster");
+        }
+        let Some(leader) = self.leader() else { return };
+        for (node, listing) in self.fleet.node(leader).cluster_state().directory().iter() {
+            let is_own = self.used.iter().any(|host| address(*host) == listing.address);
+            assert!(
+                self.members.contains_key(&node) && is_own,
+                "production has admitted node {node} of a test system"
+            );
+        }
+    }
+}

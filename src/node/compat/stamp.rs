@@ -1,0 +1,83 @@
+//! Carries the lineage of a sender with its messages.
+//!
+//! A *stamp* is an [extension](super::extension) with that lineage. The QUIC transport sends one at the start of each stream. An
+//! [`OpaqueMessage`](crate::node::OpaqueMessage) has no stream, so each one is encoded as a stamp that contains the message.
+//! Earlier releases would drop that, so it needs feature level 7, and the messages between clusters stay bare.
+
+use serde::{Deserialize, Serialize};
+
+use super::extension::Extension;
+use super::message;
+use crate::base::codec;
+use crate::base::id::{BootId, NodeId};
+use crate::node::protocol::Incoming;
+use crate::node::{CallId, Lineage, Message, Reply};
+use crate::raft::{Entry, Position};
+
+/// A message, with the ID and the lineage of its sender if it has a stamp.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "Message", into = "Message")]
+pub(in crate::node) struct Stamped {
+    pub(in crate::node) stamp: Option<(NodeId, Lineage)>,
+    pub(in crate::node) message: Message,
+}
+
+impl Stamped {
+    #[inline]
+    pub(in crate::node) fn into_incoming(self, from: NodeId) -> Incoming {
+        let stamp = self.stamp.map(|(_, lineage)| lineage);
+        Incoming::Message { from, stamp, message: message::decode(from, self.message) }
+    }
+}
+
+impl From<Message> for Stamped {
+    #[inline]
+    fn from(message: Message) -> Stamped {
+        let unpack = || {
+            let (node, lineage, [content]) = split_stamp(&message)? else { return None };
+            Some(Stamped { stamp: Some((node, lineage)), message: codec::decode(content.command()?).ok()? })
+        };
+        unpack().unwrap_or(Stamped { stamp: None, message })
+    }
+}
+
+impl From<Stamped> for Message {
+    fn from(Stamped { stamp, message }: Stamped) -> Message {
+        match stamp {
+            Some((node, lineage)) if !message::decode(node, message.clone()).may_cross_lineages() => {
+                let content = Entry::of_command(Position::default(), codec::encode(&message));
+                join_stamp(node, lineage, Some(content))
+            }
+            Some(_) | None => message,
+        }
+    }
+}
+
+#[cfg(feature = "quic-base")]
+impl Message {
+    /// Returns the message with which `node` names its lineage in a stream.
+    pub(crate) fn of_stamp(node: NodeId, lineage: Lineage) -> Message {
+        join_stamp(node, lineage, None)
+    }
+
+    /// Returns the lineage that such a message names.
+    pub(crate) fn stamp(&self) -> Option<Lineage> {
+        let (_, lineage, []) = split_stamp(self)? else { return None };
+        Some(lineage)
+    }
+}
+
+fn join_stamp(node: NodeId, lineage: Lineage, content: Option<Entry>) -> Message {
+    let stamp = Entry::of_command(Position::default(), Extension::Stamp(lineage).encode());
+    let reply = Reply::Entries([stamp].into_iter().chain(content).collect());
+    Message::Forwarded { call: CallId { node, boot: BootId::default(), number: 0 }, reply: Box::new(reply) }
+}
+
+/// Returns the sender of a stamp, its lineage, and the entries after it.
+fn split_stamp(message: &Message) -> Option<(NodeId, Lineage, &[Entry])> {
+    let Message::Forwarded { call: CallId { node, number: 0, .. }, reply } = message else { return None };
+    let Reply::Entries(entries) = &**reply else { return None };
+    let (first, rest) = entries.split_first()?;
+    let Extension::Stamp(lineage) = Extension::decode(first.command()?)? else { return None };
+    Some((*node, lineage, rest))
+}

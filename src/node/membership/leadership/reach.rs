@@ -1,0 +1,100 @@
+//! Measures which members answer this node, and remembers what other voters have measured.
+//!
+//! A connection proves nothing about the way back, so only an answer counts: to a heartbeat, or else to a
+//! [probe](crate::node::health::readiness). A follower probes only if it has a priority, or while its leader misses a member.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::health::readiness::send_probe;
+use crate::node::protocol::message::PeerMessage;
+
+/// Time for which an answer or a report counts, in longest election timeouts.
+const VALID_FACTOR: u32 = 2;
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Reach {
+    /// Time of the last answer of each member.
+    answered: SortedMap<NodeId, Instant>,
+    /// The members that each node has last missed, and the time of that report.
+    reports: SortedMap<NodeId, (BTreeSet<NodeId>, Instant)>,
+    /// The members that this node has missed at its last review, if it has measured them.
+    unreached: BTreeSet<NodeId>,
+}
+
+impl Reach {
+    pub(in crate::node) fn note_answer(&mut self, cx: &Context, from: NodeId) {
+        if cx.is_member(from) {
+            self.answered.insert(from, cx.now);
+        }
+    }
+
+    pub(in crate::node) fn note_report(&mut self, cx: &Context, from: NodeId, unreached: BTreeSet<NodeId>) {
+        if cx.is_member(from) {
+            self.reports.insert(from, (unreached, cx.now));
+        }
+    }
+
+    /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
+    /// `may_take_over`.
+    pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
+        self.answered.retain(|_, at| cx.now < *at + validity(cx));
+        self.reports.retain(|_, (_, at)| cx.now < *at + validity(cx));
+        self.unreached.clear();
+        let is_voter = cx.membership().is_some_and(|members| members.is_voter(cx.config.id));
+        let asking_leader =
+            cx.leader().filter(|leader| may_take_over && !cx.leads() && self.reports.contains_key(leader));
+        // The first answers to a new leader are on their way.
+        let has_led_for_long = cx.leads_since.is_some_and(|(since, _)| since + validity(cx) <= cx.now);
+        let measures = if cx.leads() { has_led_for_long } else { has_priority || asking_leader.is_some() };
+        if !measures || !is_voter || !cx.can_send() {
+            return;
+        }
+        self.measure(cx);
+        let recipients: Vec<NodeId> = if cx.leads() && !self.unreached.is_empty() {
+            let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
+            voters.filter(|voter| *voter != cx.config.id && !self.unreached.contains(voter)).collect()
+        } else {
+            asking_leader.into_iter().collect()
+        };
+        for node in recipients {
+            cx.send_to(node, PeerMessage::Unreached(self.unreached.clone()));
+        }
+    }
+
+    /// Returns whether this follower misses a member that its leader reaches.
+    pub(super) fn is_below_leader(&self, cx: &Context) -> bool {
+        let of_leader = cx.leader().and_then(|leader| self.reports.get(&leader));
+        !cx.leads()
+            && self.unreached.iter().any(|node| of_leader.is_none_or(|(theirs, _)| !theirs.contains(node)))
+    }
+
+    /// Returns whether a voter reaches all members that this leader does, and another one.
+    pub(super) fn is_exceeded_by(&self, voter: NodeId) -> bool {
+        let theirs = self.reports.get(&voter).map(|(theirs, _)| theirs);
+        theirs.is_some_and(|theirs| theirs.len() < self.unreached.len() && theirs.is_subset(&self.unreached))
+    }
+
+    fn measure(&mut self, cx: &mut Context) {
+        let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
+        for node in members {
+            let (answered, is_lost) = (self.answered.get(&node), cx.links.has_lost(node));
+            if is_lost || answered.is_none() {
+                self.unreached.insert(node);
+            }
+            if !is_lost && answered.is_none_or(|at| *at + cx.config.timing.election_timeout.start <= cx.now) {
+                send_probe(cx, node);
+            }
+        }
+    }
+}
+
+fn validity(cx: &Context) -> Duration {
+    cx.election_timeout() * VALID_FACTOR
+}

@@ -1,0 +1,353 @@
+//! Decides whether a later generation of the cluster has superseded this node, or only runs beside it.
+//!
+//! # The problem
+//!
+//! After a recovery or a restore, the nodes that were lost must stop when they return, or two clusters accept writes. But a
+//! test system that was made from a backup or a copy is a later generation, too, and must not stop production.
+//!
+//! # The rule
+//!
+//! A real successor takes the *place* of a member: it answers at the member's listed address, or it is that member after a
+//! `recover`. The member cannot run at the same time. If it does, the generation is a copy, and can never take that place.
+//! [`verdict`] has the whole rule.
+//!
+//! # The evidence
+//!
+//! While a node sees a later generation, it greets the members, and notes those that answer. From feature level 7, the leader
+//! records them in the log, so that no restart forgets them.
+//!
+//! A place may only seem taken, because this node has just started, is cut off from the member, or has an outdated directory.
+//! So it first catches up, and then asks the other members for 3.5 s, any of which can object. None of them accepts a change
+//! meanwhile. Then it halts, and tells them. They follow it unless they have an objection, or find one in the same time.
+//!
+//! A node that has halted does not start again, unless its disk fails to record that.
+
+mod verdict;
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use self::verdict::{Evidence, Identity, Verdict, judge};
+use super::lineage::{MEMORY, NODES_MAX, greet, is_revoked};
+use crate::base::id::{NodeId, PeerName};
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::cluster_state::lineage::{COPIES_RECORDED, Coexistence, Generation, Lineage, Origin, Superseded};
+use crate::cluster_state::session::ControlEntry;
+use crate::node::context::Context;
+use crate::node::parts::Part;
+use crate::node::protocol::message::{Greeting, PeerMessage, Sighting};
+use crate::raft::{self, Entry};
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+/// Consecutive reviews in which a place must be taken. They outlast the time in which members connect to a node that starts.
+/// A process that was paused has observed nothing meanwhile, so it counts reviews and not seconds.
+const PATIENCE_REVIEWS: u32 = 8;
+/// Time for which the report of a taken place counts. Its sender repeats it with each review.
+const REPORT_TIME: Duration = REVIEW_INTERVAL.saturating_mul(3);
+
+/// What this node knows about later generations of its cluster.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Sightings {
+    /// The generations that this node or another member has seen lately.
+    running: SortedMap<Generation, Watch>,
+    /// The members that have run beside each generation, whether the log has them or not.
+    coexistence: Coexistence,
+    reviews_at: Instant,
+    /// Whether a place was taken at the last look.
+    expects_halt: bool,
+}
+
+/// A later generation that runs.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Watch {
+    until: Instant,
+    /// Its nodes that have greeted this one.
+    claims: SortedMap<NodeId, Claim>,
+    /// The member whose place another member has last found taken, and the time until which that counts.
+    reported: Option<(NodeId, Instant)>,
+    /// A member that has halted for it.
+    halted: Option<NodeId>,
+    /// Consecutive reviews in which it has seemed to have the place of a member.
+    reviews: u32,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Claim {
+    until: Instant,
+    origin: Origin,
+    /// The addresses at which the node has answered.
+    addresses: BTreeSet<PeerName>,
+}
+
+/// A reason to halt, unless a member objects.
+#[derive(Clone, Copy)]
+struct Suspicion {
+    witness: NodeId,
+    /// The member whose place is taken. A release before 0.1.5 names none.
+    displaced: Option<NodeId>,
+}
+
+impl Sightings {
+    /// Reads the log of a node that starts. It may not know yet that these entries are committed, but they are true anyway.
+    pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
+        for entry in entries.iter().filter_map(Entry::command) {
+            if let Some(ControlEntry::RanBeside(generation, members)) = ControlEntry::read(entry) {
+                self.coexistence.note(generation, members);
+            }
+        }
+    }
+
+    /// Returns whether this node is about to halt, unless a member objects.
+    pub(in crate::node) fn expects_halt(&self) -> bool {
+        self.expects_halt
+    }
+
+    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+        self.deadline(cx).is_some_and(|at| at <= cx.now)
+    }
+
+    /// Notes the greeting of a node of a later generation.
+    pub(in crate::node) fn note_claim(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        greeting: &Greeting,
+        answered_at: Option<PeerName>,
+    ) {
+        let until = cx.now + MEMORY;
+        let Some(watch) = self.watch(cx, greeting.lineage.generation()) else { return };
+        if watch.claims.len() < NODES_MAX || watch.claims.contains_key(&from) {
+            let new = || Claim { until, origin: greeting.origin, addresses: BTreeSet::new() };
+            let claim = watch.claims.entry(from).or_insert_with(new);
+            claim.until = until;
+            claim.addresses.extend(answered_at);
+        }
+        self.look(cx);
+    }
+
+    /// Notes that a node has answered with the lineage of this one.
+    pub(in crate::node) fn note_running(&mut self, cx: &Context, node: NodeId) {
+        if cx.is_member(node) {
+            for (generation, _) in self.running.iter().filter(|(_, watch)| cx.now < watch.until) {
+                self.coexistence.note(*generation, [node]);
+            }
+            self.look(cx);
+        }
+    }
+
+    /// Handles what another member knows, and responds if this node knows more.
+    pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
+        let Sighting { generation, beside, displaced } = report;
+        let Some(watch) = self.watch(cx, generation) else { return };
+        watch.reported = displaced.map(|member| (member, cx.now + REPORT_TIME)).or(watch.reported);
+        // The sender may have missed the removal.
+        let departed = displaced.filter(|member| has_left(cx, *member));
+        let is_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
+        self.coexistence.note(generation, beside.iter().copied().chain(departed).filter(is_known));
+        let known = self.beside(cx, generation);
+        if !known.is_subset(&beside) && cx.can_send() {
+            send(cx, from, Sighting { generation, beside: &known | &beside, displaced: None });
+        }
+        self.look(cx);
+    }
+
+    /// Notes that another member has halted for a lineage.
+    pub(in crate::node) fn note_halt(&mut self, cx: &mut Context, from: NodeId, by: Lineage) {
+        if cx.lineage().is_some_and(|own| by.continues(&own))
+            && let Some(watch) = self.watch(cx, by.generation())
+        {
+            watch.halted = Some(from);
+            self.look(cx);
+        }
+    }
+
+    /// Gathers and shares the evidence. Returns the reason to halt, if there is one.
+    ///
+    /// `is_current` says whether this node has applied all entries that it can get.
+    pub(in crate::node) fn review(&mut self, cx: &mut Context, is_current: bool) -> Option<Superseded> {
+        self.running.retain(|_, watch| {
+            watch.claims.retain(|_, claim| cx.now < claim.until);
+            cx.now < watch.until
+        });
+        self.look(cx);
+        self.reviews_at = cx.now + REVIEW_INTERVAL;
+        if !cx.can_send() {
+            return None;
+        }
+        for generation in self.running.keys().copied().collect::<Vec<Generation>>() {
+            let own = self.displacement(cx, generation).filter(|_| is_current);
+            let suspicion = own.or_else(|| self.unrefuted_halt(cx, generation));
+            let is_in_doubt = self.is_in_doubt(cx, generation);
+            let counts = suspicion.is_some() || self.is_reported(cx, generation);
+            self.share(cx, generation, suspicion.and_then(|it| it.displaced));
+            self.greet_unproven(cx, generation);
+            let watch = self.running.get_mut(&generation)?;
+            watch.reviews = if is_in_doubt { watch.reviews.saturating_add(counts.into()) } else { 0 };
+            if let Some(Suspicion { witness, .. }) = suspicion.filter(|_| watch.reviews >= PATIENCE_REVIEWS) {
+                return Some(Superseded { by: Lineage::new(cx.lineage()?.cluster(), generation), witness });
+            }
+        }
+        None
+    }
+
+    /// Notes that a generation runs, and looks for the members if that is news.
+    fn watch(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut Watch> {
+        cx.cluster_state.lineage().filter(|own| own.generation() < generation)?;
+        if !self.running.contains_key(&generation) {
+            if self.running.len() >= NODES_MAX {
+                return None;
+            }
+            if self.running.is_empty() {
+                self.reviews_at = cx.now + REVIEW_INTERVAL;
+            }
+            self.coexistence.note(generation, [cx.config.id]);
+            self.greet_unproven(cx, generation);
+        }
+        let watch = self.running.entry(generation).or_default();
+        watch.until = cx.now + MEMORY;
+        Some(watch)
+    }
+
+    /// Finds out whether a place seems taken. If that is news, the other members learn of it at once.
+    fn look(&mut self, cx: &Context) {
+        let expects_halt = self.running.keys().any(|generation| self.is_in_doubt(cx, *generation));
+        if expects_halt && !self.expects_halt {
+            self.reviews_at = cx.now;
+        }
+        self.expects_halt = expects_halt;
+    }
+
+    fn is_in_doubt(&self, cx: &Context, generation: Generation) -> bool {
+        self.displacement(cx, generation).or_else(|| self.unrefuted_halt(cx, generation)).is_some()
+            || self.is_reported(cx, generation)
+    }
+
+    /// Returns a place that this node itself finds taken.
+    fn displacement(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
+        self.verdicts(cx, generation).into_iter().find_map(|(witness, verdict)| match verdict {
+            Verdict::Displaces(member) => Some(Suspicion { witness, displaced: Some(member) }),
+            Verdict::Copy | Verdict::Stranger => None,
+        })
+    }
+
+    /// Checks whether another member finds a place taken, and this node has no objection.
+    fn is_reported(&self, cx: &Context, generation: Generation) -> bool {
+        let reported = self.running.get(&generation).and_then(|watch| watch.reported);
+        reported
+            .is_some_and(|(member, until)| cx.now < until && !self.beside(cx, generation).contains(&member))
+    }
+
+    /// Returns the halt of another member, unless this node has an objection.
+    fn unrefuted_halt(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
+        let watch = self.running.get(&generation)?;
+        let suspicion =
+            Suspicion { witness: watch.halted?, displaced: watch.reported.map(|(member, _)| member) };
+        let is_refuted = match suspicion.displaced {
+            Some(member) => self.beside(cx, generation).contains(&member),
+            None => self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::Copy),
+        };
+        (!is_refuted).then_some(suspicion)
+    }
+
+    fn verdicts(&self, cx: &Context, generation: Generation) -> Vec<(NodeId, Verdict)> {
+        let beside = self.beside(cx, generation);
+        let claims = self.running.get(&generation).into_iter().flat_map(|watch| watch.claims.iter());
+        claims.map(|(node, claim)| (*node, judge(claim.evidence(cx, *node), &beside))).collect()
+    }
+
+    fn beside(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
+        self.coexistence.beside(generation).chain(cx.cluster_state.coexistence().beside(generation)).collect()
+    }
+
+    /// Greets the members that are not known to have run beside a generation.
+    fn greet_unproven(&self, cx: &mut Context, generation: Generation) {
+        let beside = self.beside(cx, generation);
+        let unproven = cx.other_members().filter(|member| !beside.contains(member));
+        for link in unproven.flat_map(|member| cx.links.reaching(member)).cloned().collect::<Vec<PeerName>>()
+        {
+            greet(cx, &link);
+        }
+    }
+
+    /// Asks all members for an objection if a place is taken, and otherwise sees to it that the log has what this node knows.
+    fn share(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
+        let beside = self.beside(cx, generation);
+        let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
+            && cx.cluster_state.coexistence().beside(generation).count() < beside.len();
+        if displaced.is_some() {
+            for member in reached_members(cx) {
+                send(cx, member, Sighting { generation, beside: beside.clone(), displaced });
+            }
+        } else if is_unrecorded && cx.leads() {
+            let entry = ControlEntry::RanBeside(generation, beside).seal(cx.cluster_time());
+            cx.handle_raft(raft::Input::Note(entry));
+        } else if is_unrecorded && let Some(leader) = cx.leader() {
+            send(cx, leader, Sighting { generation, beside, displaced });
+        }
+    }
+}
+
+impl Claim {
+    fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
+        let identity = if is_revoked(cx, node) || has_left(cx, node) {
+            Identity::Disowned
+        } else if is_former(cx, node) || cx.membership().is_some_and(|members| members.has_known(node)) {
+            Identity::Member(node)
+        } else {
+            Identity::Unknown
+        };
+        let is_listed_there = |member: &NodeId| {
+            place_of(cx, *member).is_some_and(|it| self.addresses.contains(it)) && !has_left(cx, *member)
+        };
+        Evidence { origin: self.origin, identity, listed_there: cx.other_members().find(is_listed_there) }
+    }
+}
+
+impl Part for Sightings {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        (!self.running.is_empty()).then_some(self.reviews_at)
+    }
+
+    /// Does nothing: a review needs the readiness and can halt the node, so the node calls it after all parts have run.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+}
+
+/// Tells the other members that this node halts for a later generation, which they may not reach themselves.
+pub(in crate::node) fn pass_on(cx: &mut Context, by: Lineage) {
+    for member in reached_members(cx) {
+        cx.send_to(member, PeerMessage::Superseded(by));
+    }
+}
+
+fn send(cx: &mut Context, to: NodeId, sighting: Sighting) {
+    cx.send_to(to, PeerMessage::Sighting(Box::new(sighting)));
+}
+
+fn reached_members(cx: &Context) -> Vec<NodeId> {
+    cx.links.reached().into_iter().filter(|node| cx.is_member(*node) && *node != cx.config.id).collect()
+}
+
+/// Returns the address at which a member has run. One that was only added has none, and a founder registers before it is listed.
+fn place_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
+    match cx.listed(member) {
+        Some(listing) => listing.claimed_by().map(|_| &listing.address),
+        None => cx.metadata().node(member).map(|record| &record.address),
+    }
+}
+
+/// Checks whether a node was removed, other than by a recovery. After a restart, the removal may not count as committed yet.
+fn has_left(cx: &Context, node: NodeId) -> bool {
+    let is_pending = cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node));
+    (cx.was_removed(node) || is_pending) && !is_former(cx, node)
+}
+
+/// Checks whether this cluster's own recovery or restore has left a node behind.
+fn is_former(cx: &Context, node: NodeId) -> bool {
+    cx.cluster_state.loss().is_some_and(|loss| loss.former.contains_key(&node))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,97 @@
+//! Decides whether a node of a later generation has taken the place of a member.
+
+use std::collections::BTreeSet;
+
+use crate::base::id::NodeId;
+use crate::cluster_state::lineage::Origin;
+
+/// What a node knows about a node of a later generation of its cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence {
+    /// How that generation began.
+    pub(super) origin: Origin,
+    pub(super) identity: Identity,
+    /// The member at whose listed address it has answered.
+    pub(super) listed_there: Option<NodeId>,
+}
+
+/// What the ID of that node means in this cluster.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Identity {
+    /// It is that of a member, or of one that this cluster's own recovery has left behind.
+    Member(NodeId),
+    /// An operator has removed or revoked it.
+    Disowned,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Verdict {
+    /// It has taken the place of this member.
+    Displaces(NodeId),
+    /// It is in the place of a member that has run beside its generation.
+    Copy,
+    /// It is in no member's place.
+    Stranger,
+}
+
+/// Judges a node of a later generation, beside which the members in `beside` have run.
+pub(super) fn judge(evidence: Evidence, beside: &BTreeSet<NodeId>) -> Verdict {
+    // A restored node has the ID of a member, too, but anyone can restore a backup.
+    let recovered = match evidence.identity {
+        Identity::Disowned => return Verdict::Stranger,
+        Identity::Member(member) if evidence.origin == Origin::Recovery => Some(member),
+        Identity::Member(_) | Identity::Unknown => None,
+    };
+    match recovered.or(evidence.listed_there) {
+        Some(member) if beside.contains(&member) => Verdict::Copy,
+        Some(member) => Verdict::Displaces(member),
+        None => Verdict::Stranger,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Identity::{Disowned, Member, Unknown};
+    use super::Verdict::{Copy, Displaces, Stranger};
+    use super::*;
+    use crate::cluster_state::lineage::Origin::{Recovery, Restore};
+
+    #[test]
+    fn later_generation_displaces_only_a_member_that_has_not_run_beside_it() {
+        let [running, lost, other_lost] = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
+        let table = [
+            ("a survivor at its address", Recovery, Member(lost), Some(lost), Displaces(lost)),
+            ("a survivor at a new address", Recovery, Member(lost), None, Displaces(lost)),
+            ("a survivor on another lost host", Recovery, Member(lost), Some(other_lost), Displaces(lost)),
+            (
+                "a survivor at a member's former address",
+                Recovery,
+                Member(lost),
+                Some(running),
+                Displaces(lost),
+            ),
+            ("a new node of the survivor on a lost host", Recovery, Unknown, Some(lost), Displaces(lost)),
+            ("a new node of the survivor elsewhere", Recovery, Unknown, None, Stranger),
+            ("a recovered copy", Recovery, Member(running), None, Copy),
+            ("a recovered copy on a lost host", Recovery, Member(running), Some(lost), Copy),
+            ("a recovered node that was removed", Recovery, Disowned, None, Stranger),
+            ("a restore in place", Restore, Member(lost), Some(lost), Displaces(lost)),
+            ("a restore on another lost host", Restore, Member(running), Some(lost), Displaces(lost)),
+            ("a new node of the restore on a lost host", Restore, Unknown, Some(lost), Displaces(lost)),
+            ("a drill with the ID of a lost member", Restore, Member(lost), None, Stranger),
+            ("a drill with the ID of a running member", Restore, Member(running), None, Stranger),
+            ("a drill on a host that was stopped later", Restore, Member(lost), Some(running), Copy),
+            ("a new node of a drill on a retired host", Restore, Unknown, None, Stranger),
+            ("a new node of a drill on a host that was stopped later", Restore, Unknown, Some(running), Copy),
+            ("a revoked node on a lost host", Restore, Disowned, Some(lost), Stranger),
+        ];
+        for (case, origin, identity, listed_there, verdict) in table {
+            assert_eq!(
+                judge(Evidence { origin, identity, listed_there }, &[running].into()),
+                verdict,
+                "{case}"
+            );
+        }
+    }
+}
