@@ -527,39 +527,33 @@ async fn ask_for_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> O
     // An address that the operator has named may be the only one that this host reaches, but may also lead to several clusters.
     let client =
         open_client(&welcome.credentials(config.token.cluster.clone(), key), config.members.clone()).ok()?;
-    let mut answer = first_lineage(&client, &welcome.members).await;
-    if answer.is_none() {
-        answer = first_lineage(&client, &config.members).await;
+    let mut lineage = first_lineage(&client, &welcome.members).await;
+    if lineage.is_none() {
+        lineage = first_lineage(&client, &config.members).await;
     }
     client.close();
-    if answer.is_none() {
+    if lineage.is_none() {
         tracing::warn!(
-            "no member has named the cluster's lineage, so the node joins any cluster that it finds at its raft.peers"
+            "no member has named a lineage, so the node joins any cluster that it finds at its raft.peers"
         );
     }
-    answer.flatten()
+    lineage
 }
 
-/// Asks all addresses at once, and returns the first answer.
-async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Option<Lineage>> {
+/// Asks all addresses at once, and returns the first lineage. A member that has just started may not know it yet.
+async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineage> {
     let mut asked = JoinSet::new();
     for address in addresses {
         let client = client.clone();
         let address = address.clone();
-        asked.spawn(async move { timeout(ASK_TIMEOUT, client.health(&address)).await.ok()?.ok() });
+        asked.spawn(async move { timeout(ASK_TIMEOUT, client.health(&address)).await.ok()?.ok()??.lineage });
     }
-    let mut answer = None;
-    while let Some(result) = asked.join_next().await {
-        if let Ok(Some(health)) = result {
-            let lineage = health.and_then(|health| health.lineage);
-            answer = Some(lineage);
-            // A member that has just started may not know it yet.
-            if lineage.is_some() {
-                break;
-            }
+    while let Some(answer) = asked.join_next().await {
+        if let Ok(Some(lineage)) = answer {
+            return Some(lineage);
         }
     }
-    answer
+    None
 }
 
 fn open_client(credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, String> {
