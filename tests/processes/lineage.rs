@@ -47,7 +47,7 @@ impl Site {
             site.spawn(node);
         }
         for node in [2, 3] {
-            site.wait_until_ready(node);
+            site.command(node, &["status", "--ready"]);
         }
         site
     }
@@ -72,10 +72,6 @@ impl Site {
 
     fn run(&mut self, node: u64) -> Value {
         self.spawn(node);
-        self.wait_until_ready(node)
-    }
-
-    fn wait_until_ready(&self, node: u64) -> Value {
         until_json(&["status", "--ready"], &self.config(node), |status| status["raft"]["leader"].is_u64())
     }
 
@@ -353,7 +349,8 @@ fn drill_that_grows_onto_a_retired_host_neither_halts_production_nor_joins_it() 
         let (backup, operator) = (site.path(1, "backup"), site.path(1, "operator"));
         site.command(1, &["backup", "--out", &backup]);
         site.join(2, &token);
-        site.run(2);
+        site.spawn(2);
+        site.command(2, &["status", "--ready"]);
         site.command(2, &["member", "remove", "1", "--operator", &operator]);
         site.0.ends(1);
 
