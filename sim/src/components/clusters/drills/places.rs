@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use rivven_cluster::directory::Directory;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Lineage;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::Link;
+use crate::components::clusters::host::{Link, address};
 
 /// Time for which production must see a generation beside a member, while it has a leader, before it must remember that.
 const OBSERVATION: Duration = Duration::from_secs(3);
@@ -25,6 +26,8 @@ struct Rival {
 #[derive(Default)]
 pub(super) struct Places {
     rivals: Vec<Rival>,
+    /// The directory of the last leader. For a moment after a move, it still lists the former address.
+    directory: Directory,
     observed_at: Instant,
     /// Whether a place has been taken since the operator last repaired production.
     pub(super) is_taken: bool,
@@ -57,10 +60,13 @@ impl Places {
         let elapsed = fleet.processes.now.saturating_since(self.observed_at);
         self.observed_at = fleet.processes.now;
         let running = fleet.hosts_of(production);
-        let has_leader = fleet.processes.leaders().iter().any(|host| running.contains(host));
+        let leader = fleet.processes.leaders().into_iter().find(|host| running.contains(host));
+        if let Some(leader) = leader {
+            self.directory.clone_from(fleet.node(leader).cluster_state().directory());
+        }
         for rival in self.rivals.iter_mut().filter(|rival| rival.lineage.continues(&production)) {
             let hosts = fleet.hosts_of(rival.lineage);
-            let is_seen = has_leader && hosts.iter().any(|host| reaches_any(fleet, *host, &running));
+            let is_seen = leader.is_some() && hosts.iter().any(|host| reaches_any(fleet, *host, &running));
             for (member, home) in members.iter() {
                 // Across a network partition, no node can tell a member that runs from a lost one.
                 let runs = running.contains(home) && fleet.isolated.is_empty();
@@ -68,7 +74,9 @@ impl Places {
                     let time = rival.seen_beside.entry(*member).or_default();
                     *time = if runs && is_seen { *time + elapsed } else { Duration::ZERO };
                 }
-                let is_in_place = hosts.contains(home) || rival.has_identity_of(fleet, *member);
+                let listed = self.directory.find(*member).map(|listing| &listing.address);
+                let is_at_address = |host: &u64| host == home || Some(&address(*host)) == listed;
+                let is_in_place = hosts.iter().any(is_at_address) || rival.has_identity_of(fleet, *member);
                 self.is_taken |= is_in_place && !runs && !rival.is_copy_for(*member);
             }
         }
