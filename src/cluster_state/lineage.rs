@@ -27,7 +27,7 @@ pub(crate) const LINEAGE: u16 = 6;
 pub(crate) const COPIES_RECORDED: u16 = 7;
 /// Lowest feature level at which an encoded message can have the lineage of its sender.
 pub(crate) const MESSAGES_STAMPED: u16 = 7;
-/// Maximum number of such generations that are remembered. The earliest one makes room for another.
+/// Maximum number of generations in a [`Coexistence`]. The earliest one makes room for another.
 const GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
@@ -89,7 +89,7 @@ pub(crate) struct Loss {
     pub(crate) last_assigned: Option<NodeId>,
 }
 
-/// Later generations of this cluster, each with the members that have run beside it. It cannot take their places.
+/// Later generations of this cluster, each with the members that have run beside it, and whose places it cannot take.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 

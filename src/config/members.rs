@@ -36,7 +36,7 @@ impl NodeFile {
         addresses
     }
 
-    /// Returns the lineage of the node's cluster, if the node, a recovery or a restore has recorded it.
+    /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
         self.caches(LINEAGE).iter().rev().find_map(|path| fs::read_to_string(path).ok()?.parse().ok())

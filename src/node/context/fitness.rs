@@ -92,8 +92,7 @@ impl Context {
     }
 
     fn report_counts_until(&self, node: NodeId) -> Option<Instant> {
-        let is_member = self.membership().is_some_and(|members| members.contains(node));
-        is_member.then(|| self.report_expiry())
+        self.is_member(node).then(|| self.report_expiry())
     }
 
     fn report_expiry(&self) -> Instant {

@@ -144,7 +144,10 @@ impl Context {
     fn misdirected_links(&self) -> BTreeSet<PeerName> {
         let misdirected = self.other_members().filter_map(|member| {
             let address = &self.listed(member)?.address;
-            let found = self.links.node_at(address).filter(|_| !self.links.reaches(address, member))?;
+            if self.links.reaches(address, member) {
+                return None;
+            }
+            let found = self.links.node_at(address)?;
             let is_replacing =
                 self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
             let is_elsewhere = self.listed(found).is_none_or(|listing| listing.address != *address);

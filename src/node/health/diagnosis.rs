@@ -108,9 +108,7 @@ impl Diagnosis {
 
     /// Records that a peer gossips at `address`, and does not consider this node alive.
     pub(in crate::node) fn note_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
-        if cx.links.reached_at(from).is_some()
-            || cx.membership().is_some_and(|members| members.contains(from))
-        {
+        if cx.links.reached_at(from).is_some() || cx.is_member(from) {
             self.peers.entry(from).or_default().note_unheard(address, cx.now);
         }
     }
@@ -230,7 +228,7 @@ impl Symptoms {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
         let is_heard = self.one_way >= ONE_WAY_REVIEWS;
-        let is_needed = is_heard || cx.membership().is_some_and(|members| members.contains(node));
+        let is_needed = is_heard || cx.is_member(node);
         if self.disconnected < PATIENCE_REVIEWS || !is_needed {
             return None;
         }

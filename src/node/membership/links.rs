@@ -282,7 +282,8 @@ impl Links {
 
     /// Returns whether a temporary peer or the hints have expired.
     pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
-        let (peers, hints) = (self.temporary_peers.len(), self.hints);
+        let peers = self.temporary_peers.len();
+        let hints = self.hints;
         self.temporary_peers.retain(|_, (_, until)| *until > now);
         if matches!(self.hints, Hints::Until(until) if until <= now) {
             self.hints = Hints::Unused;

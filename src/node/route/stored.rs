@@ -53,7 +53,7 @@ impl Core<'_> {
     /// Sends a member a snapshot at or after an index, or builds one for its next request.
     fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
-        let is_member = cx.membership().is_some_and(|members| members.contains(to));
+        let is_member = cx.is_member(to);
         if !cx.leads() || !is_member || state.transfers.receivers().any(|(node, _)| node == to) {
             return;
         }

@@ -266,7 +266,7 @@ impl StateTransfer {
         number: u64,
         request: Bytes,
     ) {
-        let is_member = cx.membership().is_some_and(|members| members.contains(from));
+        let is_member = cx.is_member(from);
         if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
             return;
         }

@@ -108,7 +108,8 @@ impl Fleet {
 
     /// Recovers the disk of a member, or replaces it with its restored backup.
     pub(super) fn begin_generation(&mut self, host: &mut Host, succession: Succession, is_independent: bool) {
-        let (node, wall) = (host.config.id, self.processes.wall());
+        let node = host.config.id;
+        let wall = self.processes.wall();
         let durable = host.disk.recover().expect("memory does not fail");
         if durable.standing.cluster().is_none() {
             return;
@@ -250,7 +251,7 @@ impl Fleet {
         let has_streams = self.has_streams || sender.metadata().feature_level() < MESSAGES_STAMPED;
         let input =
             NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
-        let stamp = self.stamps.get(&host).copied().filter(|_| has_streams);
+        let stamp = if has_streams { self.stamps.get(&host).copied() } else { None };
         self.processes.schedule(peer, TICK, Work::Input(self.announcement(peer, stamp)));
         self.processes.schedule(peer, TICK, Work::Input(input));
     }

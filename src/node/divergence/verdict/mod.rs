@@ -209,7 +209,7 @@ impl Round {
 
     fn is_disputed(&self, cx: &Context) -> bool {
         let Some(own) = self.hashes.get(&cx.config.id) else { return false };
-        let is_member = |node: &NodeId| cx.membership().is_some_and(|members| members.contains(*node));
+        let is_member = |node: &NodeId| cx.is_member(*node);
         self.standing_claim(cx).is_some()
             || self.nodes(|other| self.agree(own, other) == Some(false)).iter().any(is_member)
     }

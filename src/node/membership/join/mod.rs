@@ -254,7 +254,7 @@ impl Part for JoinState {
     }
 
     fn handle_membership(&mut self, cx: &mut Context) {
-        self.challenges.retain(|node, _| cx.membership().is_some_and(|members| members.contains(*node)));
+        self.challenges.retain(|node, _| cx.is_member(*node));
         self.update_links_and_announcements(cx);
     }
 }

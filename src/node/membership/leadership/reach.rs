@@ -84,7 +84,8 @@ impl Reach {
     fn measure(&mut self, cx: &mut Context) {
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
-            let (answered, is_lost) = (self.answered.get(&node), cx.links.has_lost(node));
+            let answered = self.answered.get(&node);
+            let is_lost = cx.links.has_lost(node);
             if is_lost || answered.is_none() {
                 self.unreached.insert(node);
             }

@@ -133,7 +133,8 @@ impl Lineages {
             }
             return Finding::Nothing;
         }
-        let (is_own, link) = (greeting.lineage == own, &greeting.dialed);
+        let is_own = greeting.lineage == own;
+        let link = &greeting.dialed;
         let is_at_link = greeting.is_answer && cx.links.node_at(link) == Some(from);
         if is_at_link && cx.links.set_foreign(link, !is_own) {
             cx.update_links();

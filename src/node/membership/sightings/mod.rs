@@ -178,7 +178,7 @@ impl Sightings {
             return None;
         }
         for generation in self.running.keys().copied().collect::<Vec<Generation>>() {
-            let own = self.displacement(cx, generation).filter(|_| is_current);
+            let own = if is_current { self.displacement(cx, generation) } else { None };
             let suspicion = own.or_else(|| self.unrefuted_halt(cx, generation));
             let is_in_doubt = self.is_in_doubt(cx, generation);
             let counts = suspicion.is_some() || self.is_reported(cx, generation);

@@ -195,7 +195,7 @@ fn speed(cx: &Context, node: NodeId) -> Speed {
 
 /// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.
 fn observe(cx: &Context, node: NodeId) -> NodeObservation {
-    let is_member = cx.membership().is_some_and(|members| members.contains(node));
+    let is_member = cx.is_member(node);
     let member = cx.swim.as_deref().and_then(|swim| swim.member(node));
     let hint = member.map(|member| Hint {
         boot: member.record.boot,

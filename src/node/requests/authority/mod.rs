@@ -36,7 +36,7 @@ impl Rank {
             Caller::Client => return Rank::Client,
             Caller::Operator => return Rank::Operator,
         };
-        if cx.membership().is_some_and(|members| members.contains(node)) {
+        if cx.is_member(node) {
             Rank::Member
         } else if cx.was_removed(node) || cx.access.policy.check_revocations(&caller.into()).is_err() {
             Rank::Removed
