@@ -140,7 +140,7 @@ impl Call {
             Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
             | Request::AddMember { .. }
             | Request::ChangeMembers(_) => (true, false),
-            Request::QueryStale { .. } if request.changes_access() => (true, false),
+            Request::QueryStale { .. } if request.appends_control_entry() => (true, false),
             Request::Query { .. }
             | Request::QueryStale { .. }
             | Request::Status

@@ -75,7 +75,7 @@ pub trait Disk {
         Box::pin(core::future::ready(job.run()))
     }
 
-    /// Starts a task of the scrub or the repair, in order with the writes. See [`Storage::upkeep`].
+    /// Starts a scrub, repair or measurement, in order with the writes. See [`Storage::upkeep`].
     ///
     /// If the store fails, decline the task, and fail the next write. The default implementation declines every task.
     fn upkeep(&mut self, _task: Upkeep) -> PendingUpkeep {

@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::node::{Event, Health, LinkState, MachineStatus, Node, Output, Problem, Status};
 use crate::partition::metadata::Metadata;
 use crate::partition::replicas::Replicas;
+use crate::partition::spread::Racks;
 use crate::raft::{Refusal, Role};
 use crate::swim::{self, State, Swim};
 
@@ -301,11 +302,12 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
     let led = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let (mut leading, mut under_replicated, mut below_min) = (0, 0, 0);
+    let racks = Racks::of(metadata);
     for (id, view) in led.map(|(id, replica)| (id, replica.view())) {
-        let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
+        let factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
         let in_sync = view.partition.in_sync.len();
         leading += 1;
-        under_replicated += usize::from(in_sync < view.partition.replicas.len().max(wanted));
+        under_replicated += usize::from(racks.is_under_replicated(&view.partition, factor));
         below_min += usize::from(in_sync < view.min_in_sync);
     }
     gauge!("rivven_replicas").set(float(replicas.iter().count()));

@@ -94,7 +94,6 @@ use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::formation::Founding;
-use crate::partition::upkeep::Upkeep;
 use crate::raft::Raft;
 
 pub use self::api::Said;
@@ -372,10 +371,14 @@ impl Core<'_> {
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_read_only_calls(false);
+        self.send_disk_queries();
         self.review_leadership();
         self.review_sightings();
         if self.halted.is_some() {
             return;
+        }
+        if let Some(replicas) = &self.state.replica_host.replicas {
+            self.state.readiness.watch_copies(&self.cx, replicas.copied_total());
         }
         if self.state.diagnosis.is_due(&self.cx) {
             let ready = self.readiness();
@@ -411,10 +414,6 @@ impl Core<'_> {
         let work = self.cx.jobs.background.pop_front();
         let work = work.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
         work.or_else(|| self.state.control.take_search(&self.cx))
-    }
-
-    fn take_upkeep(&mut self) -> Option<Upkeep> {
-        self.state.repair.take_task(self.state.replica_host.replicas.as_deref())
     }
 
     fn next_deadline(&self) -> Option<Instant> {

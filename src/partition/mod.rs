@@ -34,8 +34,8 @@
 //!   nodes, placements ──► planner ──► plan, certificate ──► steps ──► commands in the Raft log ──► metadata
 //! ```
 //!
-//! The [`controller`] runs on the Raft leader. It reconciles the metadata with the observed state of the nodes, and
-//! carries out plans.
+//! The [`controller`] runs on the Raft leader. It reconciles the metadata with the observed state of the nodes, keeps
+//! each partition at its replication factor and spread over the racks, and carries out plans.
 //!
 //! # Replication
 //!
@@ -57,6 +57,7 @@ pub mod replica;
 pub mod replicas;
 pub mod retention;
 mod ring;
+pub(crate) mod spread;
 pub mod upkeep;
 
 pub use self::hash::PlacementVersion;

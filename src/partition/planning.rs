@@ -9,11 +9,15 @@
 //! | fenced or shutting down | keeps its replicas but gets no new ones, because it is expected to return |
 //! | draining or being evacuated | loses all its replicas |
 
+use core::cmp::Reverse;
+
 use super::hash;
 use super::metadata::{Metadata, NodeState, PARTITIONS_MAX};
-use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
+use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, place, plan};
+use super::spread::Racks;
 use crate::base::id::{NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_u64;
+use crate::base::sorted_map::SortedMap;
 
 /// Error for new partitions whose replicas cannot be assigned.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -63,12 +67,11 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
     let mut placements = Vec::with_capacity(metadata.partitions());
     for (topic, record) in metadata.topics() {
         for (number, partition) in (0..).zip(&record.partitions) {
-            let target = partition.reassignment.as_deref().map(|moves| &moves.target);
             placements.push(Placement {
                 partition: PartitionId { topic, number },
                 key: hash::key(&record.spec.name, number),
                 factor: record.spec.replicas,
-                replicas: target.unwrap_or(&partition.replicas).clone(),
+                replicas: partition.target().to_vec(),
             });
         }
     }
@@ -78,25 +81,29 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
 /// Plans a rebalance of all partitions over `nodes`.
 ///
 /// The plan omits any change that would leave a partition with fewer replicas than the topic's minimum ISR size. It
-/// also omits changes that would reduce the number of replicas to less than the replication factor.
+/// also omits changes that would reduce the number of replicas to less than the replication factor, or that would crowd
+/// the replicas of a well-spread partition into a rack.
 ///
 /// # Errors
 ///
 /// Returns a [`PlanError`] if `nodes` is invalid, or if there are more than 2^32 - 1 replicas.
 pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanError> {
     let mut plan = plan(nodes, &placements(metadata))?;
+    let racks = Racks::of(metadata);
     plan.changes.retain(|change| {
         let Some(topic) = metadata.topic(change.partition.topic) else { return false };
         let fewest = change.from.len().min(usize::from(topic.spec.replicas));
-        change.to.len() >= fewest.max(usize::from(topic.spec.min_in_sync))
+        let crowds = racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
+        change.to.len() >= fewest.max(usize::from(topic.spec.min_in_sync)) && !crowds
     });
     Ok(plan)
 }
 
 /// Assigns replicas to `count` new partitions of a topic, starting at partition number `first`.
 ///
-/// The topic may be new or existing. The replicas are spread over all active nodes that are not draining, and less
-/// loaded nodes are preferred.
+/// The topic may be new or existing. The replicas and the preferred leaders are spread over all active nodes that are not
+/// draining, and less loaded nodes are preferred. If those nodes are too few, a minority of the replicas goes to the nodes that were
+/// active last. That needs feature level 7.
 ///
 /// # Errors
 ///
@@ -111,13 +118,13 @@ pub fn assign(
     if usize::try_from(total).is_ok_and(|total| total > PARTITIONS_MAX) {
         return Err(AssignError::TooMany(total));
     }
-    let mut nodes = nodes(metadata, |_| false);
-    nodes.retain(|node| node.standing == PlanNodeState::Takes);
-    if nodes.len() < usize::from(replicas) {
-        return Err(AssignError::TooFewNodes { replicas, nodes: nodes.len() });
-    }
+    let mut nodes = takers(metadata, replicas)?;
     for node in &mut nodes {
-        node.burden = to_u64(metadata.partitions_of(node.id).count());
+        node.burden = to_u64(metadata.replica_count(node.id));
+    }
+    let mut led = SortedMap::new();
+    for (_, partition) in metadata.all_partitions() {
+        *led.entry(partition.target()[0]).or_default() += 1;
     }
     let placement = |number| Placement {
         partition: PartitionId { topic: TopicId::new(0), number },
@@ -126,6 +133,21 @@ pub fn assign(
         replicas: Vec::new(),
     };
     let wanted: Vec<Placement> = (first..first.saturating_add(count)).map(placement).collect();
-    let planned = plan(&nodes, &wanted)?;
-    Ok(planned.changes.into_iter().map(|change| change.to).collect())
+    Ok(place(&nodes, &wanted, &led)?.into_iter().map(|change| change.to).collect())
+}
+
+/// Returns the nodes that get the replicas of new partitions.
+fn takers(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, AssignError> {
+    let mut takers = nodes(metadata, |_| false);
+    takers.retain(|node| node.standing != PlanNodeState::Leaves);
+    let mut inactive: Vec<PlanNode> =
+        takers.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
+    let missing = usize::from(replicas).saturating_sub(takers.len());
+    if missing > inactive.len().min(metadata.inactive_max(replicas)) {
+        return Err(AssignError::TooFewNodes { replicas, nodes: takers.len() });
+    }
+    inactive.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
+    let restarting = inactive.into_iter().take(missing);
+    takers.extend(restarting.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
+    Ok(takers)
 }

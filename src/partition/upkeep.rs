@@ -1,4 +1,4 @@
-//! The work that a node asks of its store in order to find and repair damaged records.
+//! The work that a node asks of its store in order to find and repair damaged records, and to measure its space.
 //!
 //! ```text
 //!   node ── task of the store ───► driver ── Storage::upkeep ──► store
@@ -8,7 +8,7 @@
 //! A node has one task in progress at a time. The task must run after all earlier writes, and before all later ones.
 //! `docs/internals/durability.md#scrub-and-repair` describes the scrub and the repair.
 
-use core::ops::{Bound, Range};
+use core::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,8 @@ pub enum Upkeep {
         /// Consecutive batches of another replica. Their checksums and leader epochs were checked.
         batches: Vec<Batch>,
     },
+    /// Measure the space for records. The node of a store that declines this halts when records fill its disk.
+    Measure,
 }
 
 /// The result of an [`Upkeep`].
@@ -44,6 +46,37 @@ pub enum UpkeepResult {
     Repaired(u64),
     /// The store does not support the task, or cannot do it now. The node asks again later.
     Declined,
+    /// The segment log has measured its space.
+    Measured(Space),
+}
+
+/// The space that a segment log has for records.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Space {
+    /// Bytes of records that the node may write without another measurement.
+    pub(crate) writable_bytes: u64,
+    /// Bytes after which it measures again.
+    pub(crate) step_bytes: u64,
+    /// `None` if the free space of the disk is unknown.
+    pub(crate) capacity: Option<Capacity>,
+    /// `None` unless the disk is full.
+    pub(crate) shortage: Option<Shortage>,
+}
+
+/// The bytes of records that a disk has, and those for which it has room after reclaiming the deleted ones.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Capacity {
+    pub(crate) free_bytes: u64,
+    pub(crate) used_bytes: u64,
+}
+
+/// The state of a full disk.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Shortage {
+    /// Bytes that must be deleted before the store accepts records again.
+    pub(crate) missing_bytes: u64,
+    /// Bytes that Raft entries may take, if the store knows that.
+    pub(crate) room_for_entries: Option<u64>,
 }
 
 /// What one step of a scrub has found.
@@ -107,15 +140,6 @@ impl Ranges {
     ) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
         let later = from.map_or_else(|| self.0.range(..), |from| self.0.range(from..));
         later.map(|((partition, start), end)| (*partition, *start..*end))
-    }
-
-    /// Iterates over the partitions that have a range.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
-        let after = |last: &PartitionId| {
-            let later = (Bound::Excluded((*last, Offset::new(u64::MAX))), Bound::Unbounded);
-            self.0.range(later).next().map(|((partition, _), _)| *partition)
-        };
-        core::iter::successors(self.0.keys().next().map(|(partition, _)| *partition), after)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -66,7 +66,7 @@ pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
 pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions};
 #[doc(hidden)]
 pub use self::client::group_positions::GroupPositions;
-pub use self::client::health::{ClusterHealth, MemberHealth, StopObstacle};
+pub use self::client::health::{ClusterHealth, CrowdedPartition, MemberHealth, StopObstacle};
 #[doc(hidden)]
 pub use self::client::lease::Lease;
 #[doc(hidden)]

@@ -118,16 +118,27 @@ const DESCRIPTOR_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A [`Folder`] in the real file system, locked against other processes.
 #[derive(Clone, Debug)]
-#[expect(clippy::disallowed_types, reason = "the file is locked as long as anybody holds it")]
 pub struct SystemFolder {
     path: PathBuf,
     /// `None` if the directory is opened only to read it and has no lock file, or if it comes from `of_others`.
-    _lock: Option<Arc<fs::File>>,
+    _lock: Option<Arc<Lock>>,
     is_writable: bool,
     /// Whether the file system can write and sync in one call.
     has_dsync: bool,
     /// Whether a node runs on the directory, so that its store waits for descriptors.
     is_in_service: Arc<AtomicBool>,
+}
+
+/// A locked file.
+#[derive(Debug)]
+#[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+struct Lock(fs::File);
+
+/// Closing the file is not enough: a child process that another thread is starting shares the lock until its `exec`.
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 impl SystemFolder {
@@ -152,7 +163,7 @@ impl SystemFolder {
         let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
         Ok(SystemFolder {
             path: path.to_owned(),
-            _lock: Some(Arc::new(lock)),
+            _lock: Some(Arc::new(Lock(lock))),
             is_writable: true,
             has_dsync: dsync::is_supported(path),
             is_in_service: Arc::default(),
@@ -166,7 +177,7 @@ impl SystemFolder {
         let lock = match fs::File::open(path.join(LOCK)) {
             Ok(lock) => {
                 is_free(path, lock.try_lock_shared())?;
-                Some(Arc::new(lock))
+                Some(Arc::new(Lock(lock)))
             }
             // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -229,7 +240,7 @@ impl SystemFolder {
         // Its last holder may have renamed or removed it in the meantime.
         let inode = file.metadata()?.ino();
         let is_there = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
-        Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(file)), ..self }))
+        Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
     /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
@@ -401,6 +412,15 @@ mod tests {
     use core::cell::RefCell;
 
     use super::*;
+
+    #[test]
+    fn directory_is_released_although_a_child_process_has_its_descriptor() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = SystemFolder::claim(directory.path()).unwrap();
+        let _inherited = folder._lock.as_ref().unwrap().0.try_clone().unwrap();
+        drop(folder);
+        assert!(SystemFolder::claim(directory.path()).is_ok());
+    }
 
     #[test]
     fn lock_error_names_the_process_that_holds_the_lock() {

@@ -59,12 +59,18 @@ impl Nodes {
 
     /// Creates certificates and ports for nodes 1 to 4, but no configuration files.
     pub fn prepare(more: &'static str) -> Nodes {
+        Nodes::prepare_up_to(4, more)
+    }
+
+    /// Does the same for nodes 1 to `last`.
+    pub fn prepare_up_to(last: u64, more: &'static str) -> Nodes {
+        let ids: Vec<String> = (1..=last).map(|node| node.to_string()).collect();
         let folder = tempfile::tempdir().expect("a folder");
         let out = folder.path().display().to_string();
-        let made = rivven(&["certs", "--cluster", "prod", "--out", &out, "--nodes", "1,2,3,4"]);
+        let made = rivven(&["certs", "--cluster", "prod", "--out", &out, "--nodes", &ids.join(",")]);
         assert!(made.status.success(), "{}", text(&made.stderr));
-        let ports = (1..=4).map(|node| (node, free_address().port())).collect();
-        let gossip = (1..=4).map(|node| (node, free_address().port())).collect();
+        let ports = (1..=last).map(|node| (node, free_address().port())).collect();
+        let gossip = (1..=last).map(|node| (node, free_address().port())).collect();
         Nodes { folder, ports, gossip, processes: BTreeMap::new(), more }
     }
 

@@ -1,8 +1,8 @@
 //! `component`: the worlds that simulate a single component.
 
 use rivven_sim::components::{
-    calls, clusters, damage, databases, groups, inputs, links, load, machines, metadata, nodes, placement,
-    raft, records, stores,
+    calls, clusters, damage, databases, disks, groups, inputs, links, load, machines, metadata, nodes,
+    placement, raft, records, stores,
 };
 
 use super::component::{Component, Seeds};
@@ -26,6 +26,8 @@ pub enum World {
     Clusters(Seeds),
     /// Test drills, recovered copies and resumed nodes beside a production cluster.
     Drills(Seeds),
+    /// Test the placement of replicas on racks, and on disks of different sizes.
+    Disks(Seeds),
     /// Test starts, repairs, salvage and backups of a damaged store.
     Damage(Seeds),
     /// Test transfers, recoveries and restores of a state on disk.
@@ -64,6 +66,9 @@ pub fn run(world: World) -> Result<bool, String> {
         }
         World::Drills(seeds) => {
             seeds.run(&Component { covering_seeds: 100, ..Component::new("drills", &clusters::drills::play) })
+        }
+        World::Disks(seeds) => {
+            seeds.run(&Component { covering_seeds: 100, ..Component::new("disks", &disks::play) })
         }
         World::Damage(seeds) => seeds.run(&Component::new("damage", &damage::play)),
         World::Databases(seeds) => {

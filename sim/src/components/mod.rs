@@ -16,6 +16,7 @@
 //! | `nodes` | floods beyond each limit, mutated messages, and stores and jobs that stall or fail | Each request has one reply, no rejected command is applied, and nothing corrupt is installed. |
 //! | `clusters` | wrong peers, DNS records and binaries, recovered disks, and any request about members and tokens | Logs never mix, a node halts only with a cause, and each quorum gets a leader. |
 //! | `drills` | restored backups and recovered copies beside production, also on its retired hosts, and real recoveries | A cluster in which no member's place has been taken loses neither availability nor a member. Lost nodes halt. |
+//! | `disks` | records, outages of racks, drains and new replication factors, on disks of different sizes | Each partition reaches its factor and its best spread if the disks allow it, and then nothing moves. No move fills a disk, and no node halts. |
 //! | `damage` | damage and full disks, then scrubs, repairs, salvage, backups and restores | A store returns what was written, or an error that the damage explains. |
 //! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer comes from whole rows at its index. Recoveries and restores agree. |
 //! | `machines` | a log of commands at each feature level, for two replicas | The replica that restores snapshots equals the other, and both follow a model. |
@@ -34,6 +35,7 @@ pub mod calls;
 pub mod clusters;
 pub mod damage;
 pub mod databases;
+pub mod disks;
 mod driver;
 mod envelope;
 pub mod groups;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Part, PendingJoin, Problem};
-use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+use rivven_cluster::quic::{ClusterHealth, CrowdedPartition, MemberHealth};
 use serde::Serialize;
 
 use crate::access::{Access, id};
@@ -44,6 +44,9 @@ impl From<&Problem> for ProblemJson {
     }
 }
 
+/// Maximum number of partitions that the text names.
+const NAMED_MAX: usize = 10;
+
 /// The output with `--json`.
 #[derive(Serialize)]
 struct Report<'a> {
@@ -54,6 +57,7 @@ struct Report<'a> {
     pending_joins: &'a [PendingJoin],
     leaderless_partitions: usize,
     under_replicated_partitions: usize,
+    crowded_partitions: &'a [CrowdedPartition],
 }
 
 #[derive(Serialize)]
@@ -102,6 +106,7 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
         pending_joins,
         leaderless_partitions: *leaderless,
         under_replicated_partitions: *under_replicated,
+        crowded_partitions: &health.crowded,
     };
     if options.json {
         print_json(&report)?;
@@ -142,14 +147,25 @@ fn print(report: &Report<'_>) {
     for join in report.pending_joins {
         println!("pending: {join}");
     }
+    let racks = if report.crowded_partitions.is_empty() { "" } else { ", or in too few racks" };
     match (report.leader, report.leaderless_partitions, report.under_replicated_partitions) {
         (None, ..) => println!("the cluster has no leader"),
         (Some(_), 0, 0) => {}
         (Some(_), leaderless, under_replicated) => {
             println!(
-                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing"
+                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks}"
             );
         }
+    }
+    for CrowdedPartition { topic, partition, rack, replicas, .. } in
+        report.crowded_partitions.iter().take(NAMED_MAX)
+    {
+        println!(
+            "{topic}/{partition} could span more racks: it has {replicas} replicas in rack {rack:?}; see `plan show`"
+        );
+    }
+    if let Some(more @ 1..) = report.crowded_partitions.len().checked_sub(NAMED_MAX) {
+        println!("and {more} more partitions could span more racks");
     }
     println!("healthy: {}", yes(report.healthy));
 }

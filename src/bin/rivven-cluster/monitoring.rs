@@ -203,8 +203,8 @@ const ALERTS: &[Alert] = &[
         "RivvenPartitionsUnderReplicated",
         "rivven_partitions_under_replicated > 0",
         "5m",
-        "Some partitions have replicas outside the ISR, or fewer than their topics ask for.",
-        "Start the nodes that are down, replace them, or add nodes.",
+        "Some partitions have replicas outside the ISR, have fewer than their topics ask for, or span too few racks.",
+        "Run `health` and `plan show`. Start the nodes that are down, replace them, or add nodes or space.",
     ),
     warning(
         "RivvenDiskSlow",

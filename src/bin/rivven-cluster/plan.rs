@@ -1,9 +1,11 @@
 //! `plan`: shows, starts and cancels plans that move replicas between nodes.
 
 use rivven_cluster::id::PartitionId;
+use rivven_cluster::partition::controller::{Move, MoveList};
 use rivven_cluster::partition::metadata::{ActivePlan, Metadata};
 use rivven_cluster::partition::planner::steps::Schedule;
 use rivven_cluster::partition::planner::{Certificate, Change, Plan, PlanNode, Proof};
+use rivven_cluster::quic::ClientError;
 use serde::Serialize;
 
 use crate::access::{Access, id, ids};
@@ -18,7 +20,7 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Show the progress of the current plan, and what a new plan would move.
+    /// Show the moves in progress, automatic ones included, and what a new plan would move.
     Show {
         #[command(flatten)]
         access: Access,
@@ -48,6 +50,8 @@ const SHOWN_MAX: usize = 20;
 #[derive(Serialize)]
 struct PlanJson {
     active: Option<Active>,
+    /// `None` if the cluster runs an earlier release.
+    moves: Option<MoveList>,
     certificate: Certificate,
     changes: Vec<Change>,
 }
@@ -70,11 +74,19 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             let (client, manager) = access.as_operator().partitions().await?;
             let active = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
             let planned = manager.plan(more)?;
+            let moves = match manager.moves().await {
+                Err(ClientError::NotUpgraded(_)) => None,
+                listed => Some(listed?),
+            };
             if *json {
                 let Plan { changes, certificate } = planned;
-                print_json(&PlanJson { active, certificate, changes })?;
+                print_json(&PlanJson { active, moves, certificate, changes })?;
             } else {
-                manager.with_metadata(|metadata| print(active.as_ref(), &planned, metadata));
+                manager.with_metadata(|metadata| {
+                    print_active(active.as_ref());
+                    print_moves(&moves.unwrap_or_default(), metadata);
+                    print_planned(&planned, metadata);
+                });
             }
             client.close();
         }
@@ -111,7 +123,7 @@ fn describe(plan: ActivePlan, schedule: Schedule) -> Active {
     Active { plan, done, under_way, waiting: waiting + start.len(), stale, is_paused }
 }
 
-fn print(active: Option<&Active>, planned: &Plan, metadata: &Metadata) {
+fn print_active(active: Option<&Active>) {
     if let Some(Active { plan, done, under_way, waiting, stale, is_paused }) = active {
         let state = match (plan.is_complete, plan.is_cancelled) {
             (_, true) => "is being canceled",
@@ -132,6 +144,27 @@ fn print(active: Option<&Active>, planned: &Plan, metadata: &Metadata) {
             );
         }
     }
+}
+
+fn print_moves(list: &MoveList, metadata: &Metadata) {
+    let count = list.moves.len() + list.omitted;
+    if count > 0 {
+        println!("{count} partitions are moving, or waiting to move:");
+    }
+    for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(SHOWN_MAX) {
+        println!("  {}: {} -> {} ({reason}): {progress}", name(*partition, metadata), ids(from), ids(to));
+    }
+    if count > SHOWN_MAX {
+        println!("  and {} more", count - SHOWN_MAX);
+    }
+}
+
+fn name(partition: PartitionId, metadata: &Metadata) -> String {
+    let topic = metadata.topic(partition.topic).map_or("?", |topic| &topic.spec.name);
+    format!("{topic}/{}", partition.number)
+}
+
+fn print_planned(planned: &Plan, metadata: &Metadata) {
     let Plan { changes, certificate } = planned;
     let proof = match certificate.proof {
         Proof::Minimal => "no plan copies fewer",
@@ -152,9 +185,7 @@ fn print(active: Option<&Active>, planned: &Plan, metadata: &Metadata) {
         println!("not satisfied: {unsatisfied}");
     }
     for change in changes.iter().take(SHOWN_MAX) {
-        let topic = metadata.topic(change.partition.topic).map_or("?", |topic| &topic.spec.name);
-        let (from, to) = (ids(&change.from), ids(&change.to));
-        println!("  {topic}/{}: {from} -> {to}", change.partition.number);
+        println!("  {}: {} -> {}", name(change.partition, metadata), ids(&change.from), ids(&change.to));
     }
     if changes.len() > SHOWN_MAX {
         println!("  and {} more", changes.len() - SHOWN_MAX);

@@ -190,6 +190,7 @@ impl ClusterState {
             Some(refusal) => (Err(refusal), Vec::new()),
             None => metadata.replay(at.index, command),
         };
+        let mut factor_change = None;
         let in_context = |time: ClusterTime, wanted: Call<'_>| {
             if !activate(rules, wanted) {
                 return Bytes::new();
@@ -205,10 +206,15 @@ impl ClusterState {
                 self.coexistence.note(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
+            } else if let Call::Control(ControlEntry::SetFactor(change)) = wanted {
+                factor_change = Some(*change);
             }
             call(context_of(wanted, at.index, level, version_of(rules.as_ref()), time), wanted)
         };
         let applied = self.sessions.apply_by(level, at, entry, in_context, order);
+        if let Some(change) = factor_change {
+            self.metadata.set_factor(change);
+        }
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());
         }

@@ -12,6 +12,7 @@ use crate::base::codec;
 use crate::base::id::{ClusterId, LogIndex, NodeId};
 use crate::cluster_state::enrollment;
 use crate::cluster_state::lineage::Generation;
+use crate::partition::metadata::FactorChange;
 
 /// A control entry, as opposed to a command for the state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -55,6 +56,8 @@ pub(crate) enum ControlEntry {
     EndSessions(Termination),
     /// These members have run beside a later generation. Needs feature level 7.
     RanBeside(Generation, BTreeSet<NodeId>),
+    /// A change of the metadata that has no command. Needs feature level 7.
+    SetFactor(FactorChange),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.

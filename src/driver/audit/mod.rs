@@ -27,7 +27,7 @@ use crate::node::protocol::request::Direction;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::protocol::request::RemoteRequest;
 use crate::node::{Caller, Rank, Rejection, Reply, Request};
-use crate::partition::metadata::Command;
+use crate::partition::metadata::{Command, FactorChange};
 
 /// The `tracing` target of the audit log.
 ///
@@ -333,6 +333,10 @@ fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
     match request {
         NodeRequest::Health | NodeRequest::Lineage | NodeRequest::AwaitApplied(_) => {
             ("status".into(), Logged::Nothing)
+        }
+        NodeRequest::Moves => ("list the moves".into(), Logged::Nothing),
+        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => {
+            (format!("set the replication factor of topic {topic} to {replicas}").into(), Logged::Plain)
         }
         NodeRequest::Snapshot => ("take a snapshot".into(), Logged::Plain),
         NodeRequest::ScrubRate(rate) => {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::base::id::TopicId;
 use crate::cluster_state::session::Proposal;
-use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest, RemoteRequest};
 use crate::node::{Reply, Request};
 use crate::partition::metadata::Command;
 
@@ -20,8 +20,12 @@ impl TopicNames {
     pub(super) fn question(request: &Request) -> Option<Request> {
         let topics: BTreeSet<TopicId> = if let Request::Propose(Proposal::Metadata(command)) = request {
             [topic_of(command)?].into()
+        } else if let Some(exchange) = request.exchange() {
+            exchange.deletions().map(|(partition, _)| partition.topic).collect()
+        } else if let RemoteRequest::Node(NodeRequest::SetFactor(change)) = request.clone().into() {
+            [change.topic].into()
         } else {
-            request.exchange()?.deletions().map(|(partition, _)| partition.topic).collect()
+            return None;
         };
         Some(NodeRequest::Access(AccessQuery::TopicNames(topics.into_iter().collect())).into())
     }

@@ -125,6 +125,14 @@ pub enum NotReady {
         "the node's state machine has diverged from the others; stop the rollout, and restart the node with its previous binary or replace it"
     )]
     Diverged,
+    /// The node is not in the ISR of this many of its partitions, and has copied none of their records for 20 s.
+    #[error(
+        "the node is not in sync for {0} of its partitions, and has copied nothing for 20 s; check their leaders for damaged records"
+    )]
+    CopyStalled(u64),
+    /// This replaced or removed member still has replicas, and none has been moving for 20 s.
+    #[error("the replicas of the former node {0} have not all moved, and none is moving; see `plan show`")]
+    TakeoverStalled(NodeId),
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.

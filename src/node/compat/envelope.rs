@@ -22,6 +22,8 @@ use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::Termination;
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::protocol::request::AccessQuery;
+use crate::partition::controller::Repairs;
+use crate::partition::metadata::FactorChange;
 use crate::partition::upkeep::UpkeepResult;
 
 pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
@@ -74,6 +76,9 @@ pub(super) enum Tagged {
     EndSessions(Termination),
     Access(AccessQuery),
     Stamp(Option<Lineage>),
+    RepairsFound(Repairs),
+    Moves,
+    SetFactor(FactorChange),
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

@@ -11,12 +11,13 @@ use serde::de::DeserializeOwned;
 
 use crate::application::state_machine::Rules;
 use crate::base::codec;
-use crate::base::id::{NodeId, PartitionId};
+use crate::base::id::NodeId;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::{Greeting, HashPoll, Sighting};
+use crate::partition::controller::{DiskQuery, DiskReport};
 use crate::partition::replicas::traffic::Restart;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
@@ -32,13 +33,15 @@ const FITNESS: u32 = 64;
 const GREETING: u32 = 65;
 const SUPERSEDED: u32 = 66;
 const STAMP: u32 = 67;
-const DAMAGED: u32 = 68;
+// Release 0.1.4 uses 68.
 const RESTART: u32 = 69;
 const EQUAL_AGES: u32 = 70;
 const COMMAND_LIMIT: u32 = 71;
 const HASH_POLL: u32 = 72;
 const SIGHTING: u32 = 73;
 const UNREACHED: u32 = 74;
+const DISK_QUERY: u32 = 75;
+const DISK_REPORT: u32 = 76;
 
 /// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
@@ -55,7 +58,8 @@ pub(super) enum Extension {
     Superseded(Lineage),
     /// An encoded message can follow it.
     Stamp(Lineage),
-    Damaged(BTreeSet<PartitionId>),
+    DiskQuery(DiskQuery),
+    DiskReport(DiskReport),
     Restart(Restart),
     OlderCluster {
         node: NodeId,
@@ -83,7 +87,8 @@ impl Extension {
             Extension::Greeting(greeting) => control(GREETING, greeting),
             Extension::Superseded(by) => control(SUPERSEDED, by),
             Extension::Stamp(lineage) => control(STAMP, lineage),
-            Extension::Damaged(partitions) => control(DAMAGED, partitions),
+            Extension::DiskQuery(query) => control(DISK_QUERY, query),
+            Extension::DiskReport(report) => control(DISK_REPORT, report),
             Extension::Restart(restart) => control(RESTART, restart),
             Extension::EqualAges => control(EQUAL_AGES, &()),
             Extension::CommandLimit(limit) => control(COMMAND_LIMIT, limit),
@@ -110,7 +115,8 @@ impl Extension {
                 SUPERSEDED => Extension::Superseded(take(&mut entry)?),
                 STAMP => Extension::Stamp(take(&mut entry)?),
                 RESTART => Extension::Restart(take(&mut entry)?),
-                DAMAGED => Extension::Damaged(take(&mut entry)?),
+                DISK_QUERY => Extension::DiskQuery(take(&mut entry)?),
+                DISK_REPORT => Extension::DiskReport(take(&mut entry)?),
                 EQUAL_AGES => Extension::EqualAges,
                 COMMAND_LIMIT => Extension::CommandLimit(take(&mut entry)?),
                 HASH_POLL => Extension::HashPoll(take(&mut entry)?),

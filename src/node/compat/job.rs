@@ -12,7 +12,6 @@ use crate::base::id::NodeId;
 use crate::cluster_state::session::Proposal;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
 use crate::node::{Caller, Input, Request};
-use crate::partition::metadata::{Command, PlanPart};
 
 /// Encodes the result of a job of this node.
 pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
@@ -51,10 +50,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
         JobResult::PieceRead { to, piece } => (other, with_data(Tagged::PieceRead(to), &piece)),
         JobResult::DatabaseFailed(reason) => (other, with_data(Tagged::DatabaseFailed, reason.as_bytes())),
         JobResult::Exported { key, result, data } => (other, with_data(Tagged::Exported(key, result), &data)),
-        JobResult::PlanFound { job, changes } => {
-            let part = PlanPart::First { last: None };
-            (job, Request::metadata(Command::SubmitPlan { part, changes, is_last: true }))
-        }
+        JobResult::RepairsFound { job, repairs } => (job, plain(Tagged::RepairsFound(repairs))),
         JobResult::MetadataEncoded { job, metadata } => {
             (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
         }
@@ -69,12 +65,6 @@ pub(super) fn decode(job: JobId, request: &Request) -> Option<JobResult> {
     match request {
         Request::Query { query: answer } => frozen(FrozenOutcome::Answer(answer.clone())),
         Request::Propose(Proposal::Command(message)) => frozen(FrozenOutcome::Panicked(text(message))),
-        Request::Propose(Proposal::Metadata(command)) => match &**command {
-            Command::SubmitPlan { changes, .. } => {
-                Some(JobResult::PlanFound { job, changes: changes.clone() })
-            }
-            _ => None,
-        },
         Request::QueryStale { query } => decode_envelope(job, query),
         _ => None,
     }
@@ -105,6 +95,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
         });
     }
     Some(match Tagged::decode(bytes)? {
+        Tagged::RepairsFound(repairs) => JobResult::RepairsFound { job, repairs },
         Tagged::Executed { count } => JobResult::Executed { count },
         Tagged::Audited(found) => JobResult::Audited(found.map(|(hash, size)| digest(Some(hash), &size))),
         Tagged::AuditedWithoutHash(size) => JobResult::Audited(Some(digest(None, &size))),

@@ -107,7 +107,8 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Sighting(sighting) => encode_extensions(no_call, at, [Extension::Sighting(sighting)]),
         PeerMessage::Unreached(members) => encode_extensions(no_call, at, [Extension::Unreached(members)]),
         PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
-        PeerMessage::Damaged(partitions) => encode_extensions(no_call, at, [Extension::Damaged(partitions)]),
+        PeerMessage::DiskQuery(query) => encode_extensions(no_call, at, [Extension::DiskQuery(query)]),
+        PeerMessage::DiskReport(report) => encode_extensions(no_call, at, [Extension::DiskReport(report)]),
         PeerMessage::OlderCluster { node, is_final } => {
             encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
         }
@@ -159,7 +160,8 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::Sighting(sighting) => PeerMessage::Sighting(sighting),
         Extension::Unreached(members) => PeerMessage::Unreached(members),
         Extension::Superseded(by) => PeerMessage::Superseded(by),
-        Extension::Damaged(partitions) => PeerMessage::Damaged(partitions),
+        Extension::DiskQuery(query) => PeerMessage::DiskQuery(query),
+        Extension::DiskReport(report) => PeerMessage::DiskReport(report),
         Extension::Restart(restart) => PeerMessage::Replicas(Traffic::Restart(restart)),
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use super::envelope::{self, Tagged};
 use super::exchange;
 use crate::application::access::Change;
+use crate::base::id::TopicId;
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::Request;
 use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
+use crate::partition::metadata::FactorChange;
 
 impl From<Request> for RemoteRequest {
     fn from(request: Request) -> RemoteRequest {
@@ -59,7 +61,10 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
         Tagged::EndSessions(termination) => NodeRequest::EndSessions(termination),
         Tagged::Access(query) => NodeRequest::Access(query),
+        Tagged::Moves => NodeRequest::Moves,
+        Tagged::SetFactor(change) => NodeRequest::SetFactor(change),
         Tagged::RoomIsBack
+        | Tagged::RepairsFound(_)
         | Tagged::Executed { .. }
         | Tagged::Audited(_)
         | Tagged::AuditedWithoutHash(_)
@@ -93,6 +98,8 @@ impl NodeRequest {
             NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
             NodeRequest::EndSessions(termination) => Tagged::EndSessions(termination),
             NodeRequest::Access(query) => Tagged::Access(query),
+            NodeRequest::Moves => Tagged::Moves,
+            NodeRequest::SetFactor(change) => Tagged::SetFactor(change),
         })
     }
 }
@@ -116,14 +123,15 @@ impl Request {
         matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
     }
 
-    /// Returns whether this request changes the access policy, a join token, or the sessions of others.
-    pub(crate) fn changes_access(&self) -> bool {
+    /// Returns whether this request changes the access policy, a join token, the sessions of others, or a replication factor.
+    pub(crate) fn appends_control_entry(&self) -> bool {
         let Request::QueryStale { query } = self else { return false };
         matches!(
             Tagged::decode(query),
             Some(
                 Tagged::ChangePolicy(_)
                     | Tagged::EndSessions(_)
+                    | Tagged::SetFactor(_)
                     | Tagged::Enroll(EnrollmentRequest::Change(_))
             )
         )
@@ -153,6 +161,15 @@ impl Request {
     #[must_use]
     pub fn priority(priority: u8) -> Request {
         NodeRequest::Priority(priority).into()
+    }
+
+    /// Creates a request that changes the replication factor of a topic, if its configuration still has this `version`.
+    ///
+    /// It needs feature level 7, and the leader. The reply is [`Reply::Done`](crate::node::Reply::Done) once the entry is applied,
+    /// or a refusal in [`Reply::Ordered`](crate::node::Reply::Ordered). After a concurrent change, the entry has no effect.
+    #[must_use]
+    pub fn set_replication_factor(topic: TopicId, version: u32, replicas: u16) -> Request {
+        NodeRequest::SetFactor(FactorChange { topic, version, replicas }).into()
     }
 }
 

@@ -37,12 +37,12 @@ use crate::node::{
     CallId, Caller, Health, Input, Integrity, MachineStatus, Message, NotReady, Notice, Rejection, Reply,
     Request,
 };
-use crate::partition::planner::Change;
+use crate::partition::controller::{DiskQuery, DiskReport, LogReport};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError, Produce};
 use crate::partition::replicas::traffic::{Traffic, WindowProbe};
-use crate::partition::upkeep::UpkeepResult;
+use crate::partition::upkeep::{Capacity, UpkeepResult};
 use crate::raft::Position;
 
 const BOOT: BootId = BootId::new(3);
@@ -251,12 +251,19 @@ fn extensions_of_level_7_keep_their_bytes() {
     let poll = HashPoll { versions: (1, 2), hashes, is_outvoted: true, is_reply: false };
     let generation = "1.7.8".parse::<crate::node::Lineage>().unwrap().generation();
     let sighting = Sighting { generation, beside: [id(2)].into(), displaced: Some(id(3)) };
+    let asked_at = Instant::from_nanos(9);
+    let query = DiskQuery { asked_at, led: vec![PARTITION], incoming: vec![(PARTITION, 8)] };
+    let log = LogReport { bytes: 8, end: Offset::new(4), is_damaged: true };
+    let capacity = Some(Capacity { free_bytes: 1, used_bytes: 2 });
+    let report = DiskReport { asked_at, capacity, pending_bytes: 3, logs: vec![(PARTITION, log)] };
     for (extension, bytes) in [
         (Extension::CommandLimit(None), &[6, 0, 71, 0][..]),
         (Extension::CommandLimit(Some(32)), &[6, 0, 71, 1, 32]),
         (Extension::HashPoll(poll), &[6, 0, 72, 1, 2, 1, 7, 0, 1, 9, 1, 0]),
         (Extension::Sighting(Box::new(sighting)), &[6, 0, 73, 7, 8, 1, 2, 1, 3]),
         (Extension::Unreached([id(2)].into()), &[6, 0, 74, 1, 2]),
+        (Extension::DiskQuery(query), &[6, 0, 75, 9, 1, 5, 6, 1, 5, 6, 8]),
+        (Extension::DiskReport(report), &[6, 0, 76, 9, 1, 1, 2, 3, 1, 5, 6, 8, 4, 1]),
     ] {
         assert_eq!(extension.encode(), bytes);
         assert_eq!(Extension::decode(bytes), Some(extension));
@@ -301,7 +308,6 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
     let job = JobId::new(5);
     let frozen = |outcome| JobResult::FrozenQuery { job, outcome };
     let report = Report { head: INDEX, ..Report::default() };
-    let changes = vec![Change { partition: PARTITION, from: vec![id(1)], to: vec![id(2)] }];
     vec![
         ("executed", JobResult::Executed { count: 3 }),
         ("frozen-answer", frozen(FrozenOutcome::Answer("answer".into()))),
@@ -320,7 +326,6 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ("piece-read", JobResult::PieceRead { to: id(2), piece: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),
         ("exported", JobResult::Exported { key: 9, result: ExportResult::Opened, data: "data".into() }),
-        ("plan-found", JobResult::PlanFound { job, changes }),
         ("metadata-encoded", JobResult::MetadataEncoded { job, metadata: Some("metadata".into()) }),
         ("metadata-not-encoded", JobResult::MetadataEncoded { job, metadata: None }),
     ]
@@ -424,8 +429,8 @@ fn other_replies_are_not_decoded_as_exports() {
 fn only_a_stale_query_carries_a_change_of_access() {
     let revocation = access::Revocation::Name("shop.client".parse().unwrap());
     let query = NodeRequest::ChangePolicy(access::Change::Revoke(revocation)).encode();
-    assert!(Request::QueryStale { query: query.clone() }.changes_access());
-    assert!(!Request::Query { query }.changes_access());
+    assert!(Request::QueryStale { query: query.clone() }.appends_control_entry());
+    assert!(!Request::Query { query }.appends_control_entry());
 }
 
 #[test]

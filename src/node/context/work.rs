@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use crate::base::primitives::lock;
 use crate::cluster_state::ledger::write_metadata;
 use crate::node::protocol::job::{JobId, JobResult};
-use crate::partition::controller::Search;
+use crate::partition::controller::{Repairs, Search};
 use crate::partition::metadata::Shared;
 
 #[derive(Clone, Debug)]
 pub(in crate::node) enum Work {
-    /// Search for a reassignment plan.
+    /// Search for the repairs of partitions.
     Plan(JobId, Box<Search>),
     /// Encode the metadata for clients.
     Metadata(JobId, Box<Shared>),
@@ -48,7 +48,7 @@ impl Work {
 
     pub(in crate::node) fn run(self, continues: &mut dyn FnMut() -> bool) -> JobResult {
         match self {
-            Work::Plan(job, search) => JobResult::PlanFound { job, changes: search.run() },
+            Work::Plan(job, search) => JobResult::RepairsFound { job, repairs: search.run() },
             Work::Metadata(job, metadata) => {
                 JobResult::MetadataEncoded { job, metadata: Some(write_metadata(*metadata)) }
             }
@@ -62,7 +62,7 @@ impl Work {
     /// Returns the result if the work cannot run.
     pub(in crate::node) fn failed(&self) -> JobResult {
         match self {
-            Work::Plan(job, _) => JobResult::PlanFound { job: *job, changes: Vec::new() },
+            Work::Plan(job, _) => JobResult::RepairsFound { job: *job, repairs: Repairs::default() },
             Work::Metadata(job, _) => JobResult::MetadataEncoded { job: *job, metadata: None },
             Work::StateMachine(once) | Work::OnCopy(once) => once.failed.clone(),
         }

@@ -29,10 +29,10 @@ impl<S: StateMachine> Machine for Node<S> {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Returns the next task of the [scrub or the repair](crate::partition::upkeep), if there is one.
+    /// Returns the next [scrub, repair or measurement](crate::partition::upkeep) for the store, if there is one.
     ///
     /// Call this after draining the outputs. Have the store do the task in order with its writes, and pass the result with
-    /// [`Input::upkeep_done`]. If a driver never calls this, damaged records stay damaged.
+    /// [`Input::upkeep_done`]. If a driver never calls this, damaged records stay damaged, and records can fill the disk.
     pub fn poll_upkeep(&mut self) -> Option<Upkeep> {
         self.core_mut().take_upkeep()
     }

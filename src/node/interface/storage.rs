@@ -110,9 +110,10 @@ pub trait Storage: Send {
         Ok(())
     }
 
-    /// Verifies a part of the store, or replaces damaged records.
+    /// Verifies a part of the store, replaces damaged records, or measures the space for records.
     ///
-    /// The default implementation declines, so damage is found only by reads, and is never repaired.
+    /// The default implementation declines. Damage is then found only by reads and never repaired, and the space counts as
+    /// unlimited.
     ///
     /// # Errors
     ///
@@ -143,7 +144,7 @@ pub trait Storage: Send {
         Ok(false)
     }
 
-    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) at startup has free space again.
+    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) has free space again.
     ///
     /// Called every few seconds until then. The default implementation returns `false`, so only deletions or a restart
     /// end the disk-full state.

@@ -5,3 +5,4 @@ pub(super) mod heartbeat;
 pub(super) mod repair;
 pub(super) mod replicas;
 mod scrub;
+pub(super) mod space;

@@ -93,6 +93,14 @@ impl ReplicaHost {
         ReplicaHost { replicas, missing_room, ..ReplicaHost::default() }
     }
 
+    /// Accepts no records until this many bytes are deleted, or the store has room again.
+    pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
+        self.missing_room = Some(missing_bytes);
+        if let Some(replicas) = &mut self.replicas {
+            replicas.note_disk(true);
+        }
+    }
+
     /// Checks whether enough was deleted from a full disk, so that a snapshot frees the space.
     pub(in crate::node) fn waits_for_snapshot(&self) -> bool {
         self.missing_room == Some(0)

@@ -26,6 +26,7 @@ use crate::node::partitions::controller::Control;
 use crate::node::partitions::heartbeat::HeartbeatTimer;
 use crate::node::partitions::repair::Repair;
 use crate::node::partitions::replicas::ReplicaHost;
+use crate::node::partitions::space::DiskSpace;
 use crate::node::requests::forward::Forwards;
 use crate::node::requests::metadata_cache::MetadataCache;
 use crate::node::requests::metadata_watch::MetadataWatchers;
@@ -72,6 +73,7 @@ pub(in crate::node) struct State {
     pub(in crate::node) exports: Exports,
     pub(in crate::node) replica_host: ReplicaHost,
     pub(in crate::node) repair: Repair,
+    pub(in crate::node) space: DiskSpace,
     pub(in crate::node) metadata_cache: MetadataCache,
     pub(in crate::node) readiness: Readiness,
     pub(in crate::node) diagnosis: Diagnosis,
@@ -85,7 +87,7 @@ macro_rules! for_each_part {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings tracker
             gossiping heartbeat control watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
-            replica_host repair metadata_cache readiness diagnosis leadership leaving)
+            replica_host repair space metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;

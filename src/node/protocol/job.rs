@@ -7,7 +7,7 @@ use crate::application::state_machine::stored::{DatabaseReader, Round};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::backup::data::ExportResult;
-use crate::partition::planner::Change;
+use crate::partition::controller::Repairs;
 
 /// The result of a job. Where a field is optional, `None` means that the job could not run.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +31,7 @@ pub(crate) enum JobResult {
     /// A step of the export with this key has ended.
     Exported { key: u64, result: ExportResult, data: Bytes },
     /// The search for a reassignment plan has ended.
-    PlanFound { job: JobId, changes: Vec<Change> },
+    RepairsFound { job: JobId, repairs: Repairs },
     /// The metadata was encoded for clients.
     MetadataEncoded { job: JobId, metadata: Option<Bytes> },
 }

@@ -15,7 +15,7 @@ use crate::cluster_state::directory::Listing;
 use crate::cluster_state::lineage::{Generation, Lineage, Origin};
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::{CallId, Life, Notice, Reply, SnapshotMessage};
-use crate::partition::controller::Heartbeat;
+use crate::partition::controller::{DiskQuery, DiskReport, Heartbeat};
 use crate::partition::metadata::Alteration;
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::traffic::Traffic;
@@ -73,8 +73,9 @@ pub(crate) enum PeerMessage {
     },
     Beat(Box<Heartbeat>),
     Alterations(Vec<Alteration>),
-    /// Reports the sender's partitions that have damaged records and too few replicas to the controller.
-    Damaged(BTreeSet<PartitionId>),
+    /// Asks a node for the room on its disk, and for the sizes of partitions.
+    DiskQuery(DiskQuery),
+    DiskReport(DiskReport),
     Replicas(Traffic),
     Repair(RepairMessage),
     Introduction(Introduction),

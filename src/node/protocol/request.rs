@@ -11,6 +11,8 @@ use crate::cluster_state::enrollment::{AuthorityHash, EnrollmentRequest, Enrollm
 use crate::cluster_state::session::{Proposal, SessionPage, SessionSelector, Termination};
 use crate::node::backup::data::{ExportRequest, ExportResult};
 use crate::node::{Health, Lineage, MachineStatus};
+use crate::partition::controller::MoveList;
+use crate::partition::metadata::FactorChange;
 use crate::partition::replicas::exchange::{Exchange, Exchanged};
 use crate::partition::replicas::io::PartitionRequest;
 use crate::raft::Step;
@@ -91,6 +93,10 @@ pub(crate) enum NodeRequest {
     /// End sessions. The reply is that of a change of the policy.
     EndSessions(Termination),
     Access(AccessQuery),
+    /// Return the moves of the controller.
+    Moves,
+    /// The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
+    SetFactor(FactorChange),
 }
 
 /// A question about callers and their access. New variants come last.
@@ -135,6 +141,7 @@ pub(crate) enum NodeReply<'a> {
     Policy(&'a Policy),
     PolicyError(&'a PolicyError),
     Access(&'a AccessAnswer),
+    Moves(&'a MoveList),
     Exchanged(&'a Exchanged),
 }
 
@@ -159,6 +166,7 @@ impl RemoteRequest {
                 request,
                 NodeRequest::ChangePolicy(_)
                     | NodeRequest::EndSessions(_)
+                    | NodeRequest::SetFactor(_)
                     | NodeRequest::Enroll(
                         EnrollmentRequest::Change(_)
                             | EnrollmentRequest::Admit(_)

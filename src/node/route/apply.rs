@@ -210,6 +210,7 @@ impl Core<'_> {
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
+            ControlEntry::SetFactor(change) => self.note_factor_change(change),
             ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) | ControlEntry::RanBeside(..) => {}
         }
     }

@@ -54,6 +54,7 @@ impl Core<'_> {
                     self.halt(halt);
                 }
             }
+            StoreResult::Upkeep(result) if state.space.is_measuring() => self.handle_measured(&result),
             StoreResult::Upkeep(result) => {
                 if matches!(&result, UpkeepResult::Scrubbed(found) if found.is_snapshot_damaged) {
                     state.snapshots.repair(cx);
@@ -91,7 +92,7 @@ impl Core<'_> {
                     );
                 }
             }
-            JobResult::PlanFound { job, changes } => state.control.plan_found(job, changes),
+            JobResult::RepairsFound { job, repairs } => state.control.handle_repairs(job, repairs),
             JobResult::MetadataEncoded { job, metadata } => {
                 state.metadata_cache.handle_encoded(cx, &state.watchers, job, metadata);
             }

@@ -1,4 +1,4 @@
-//! Collects what this node reports to its leader from the parts that measure it: its fitness, and its damage.
+//! Collects the fitness that this node reports to its leader from the parts that measure it.
 
 use core::time::Duration;
 
@@ -13,7 +13,6 @@ impl Core<'_> {
         if self.state.leadership.is_due(&self.cx) {
             let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
             self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
-            self.report_damage();
             if self.accepts_only_deletions() {
                 self.report_command_limit();
             }
@@ -30,18 +29,6 @@ impl Core<'_> {
             && cx.can_send()
         {
             cx.send_to(leader, PeerMessage::CommandLimit(limit));
-        }
-    }
-
-    /// Repair -> controller: names the partitions that no new replica can copy from this node.
-    fn report_damage(&mut self) {
-        let Core { cx, state, .. } = self;
-        let damaged = state.repair.damaged_and_short(cx.metadata());
-        let Some(leader) = cx.leader().filter(|_| !damaged.is_empty()) else { return };
-        if leader == cx.config.id {
-            state.control.note_damage(cx, leader, damaged);
-        } else if cx.can_send() {
-            cx.send_to(leader, PeerMessage::Damaged(damaged));
         }
     }
 

@@ -11,6 +11,7 @@ mod inputs;
 mod leadership;
 mod lineage;
 mod membership;
+mod partitions;
 mod requests;
 mod snapshots;
 pub(super) mod start;
@@ -318,7 +319,8 @@ impl Core<'_> {
                 self.handle_notice(from, notice)
             }
             PeerMessage::Beat(beat) => self.handle_heartbeat(from, *beat),
-            PeerMessage::Damaged(partitions) => state.control.note_damage(cx, from, partitions),
+            PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
+            PeerMessage::DiskReport(report) => state.control.handle_disk_report(cx, from, report),
             PeerMessage::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
             PeerMessage::Replicas(traffic) => {

@@ -83,7 +83,7 @@ pub(super) struct Snapshots {
     pub(super) task: Option<SnapshotTask>,
     /// Index of the last state that was read back, if that failed.
     pub(super) unreadable: Option<LogIndex>,
-    /// Whether the disk was full when the node started. Then the node does without snapshots that fail.
+    /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
     lacks_room: bool,
     /// Last entry that the log still has from that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
@@ -134,6 +134,15 @@ impl Snapshots {
     pub(super) fn with_log_room(self, bytes: Option<u64>) -> Snapshots {
         let ration = if self.lacks_room { bytes.map(|left| Ration { left, used: 0 }) } else { None };
         Snapshots { ration, ..self }
+    }
+
+    /// Enters the state of a node that has started with a full log, which has room for this many bytes of entries.
+    pub(super) fn handle_full(&mut self, cx: &Context, room_for_entries: Option<u64>) {
+        self.is_wanted = true;
+        self.lacks_room = true;
+        self.was_log_full = true;
+        self.full_at = cx.last_index();
+        self.ration = room_for_entries.map(|left| Ration { left, used: 0 });
     }
 
     /// Notes a write of Raft, which may replace entries that were in the log at the start.

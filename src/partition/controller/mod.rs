@@ -39,6 +39,19 @@
 //!   [circuit breaker](Review::is_braking) then limits it to fencing one node at a time. Without a Raft quorum it
 //!   cannot fence any node, because it cannot commit.
 //!
+//! # Placement
+//!
+//! The controller compares each partition with its topic. A partition differs if it has a replica on a node that is being
+//! evacuated, has more or fewer replicas than its replication factor, or has more of them in one rack than it has to. The
+//! [planner](super::planner) computes the repairs, and one mover carries them out together with the changes of an operator's plan.
+//! The controller moves nothing only to even out the load.
+//!
+//! ```text
+//!   partitions ≠ topics ─► planner ─► repairs ──┐
+//!   operator ────────────► planner ─► plan ─────┼─► mover ─► start or cancel a reassignment
+//!   nodes ─► room, sizes, progress ─────────────┘
+//! ```
+//!
 //! # Source files
 //!
 //! | File | Contents |
@@ -47,10 +60,14 @@
 //! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
 //! | `verdict` | the decision about each node, and its reason |
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
-//! | `moves` | submitting, carrying out and canceling plans; evacuating nodes |
-//! | `progress` | the controller's progress through a plan |
-//! | `redundancy` | adding the replicas that partitions lack |
-//! | `search` | computing an evacuation plan, in the controller or in the driver |
+//! | `goal` | how a partition differs from what its topic asks for |
+//! | `reconcile` | noticing such differences, and deciding when to search |
+//! | `search` | computing the repairs, in the controller or in the driver |
+//! | `submission` | submitting an evacuation as a plan |
+//! | `mover`, `status` | starting and canceling the reassignments of repairs and plans |
+//! | `disks` | the room of the nodes, the sizes of partitions, and the progress of copies |
+//! | `progress` | what the controller remembers of its repairs and the plan |
+//! | `moves` | the moves and their reasons, for operators |
 //! | `explain` | the state of a node and the reasons for it, for operators |
 //!
 //! # Scope
@@ -60,12 +77,17 @@
 //! decide which replicas are in sync either, which is the job of the partition leaders.
 
 mod beat;
+mod disks;
 mod explain;
+mod goal;
 mod leaders;
+mod mover;
 mod moves;
 mod progress;
-mod redundancy;
+mod reconcile;
 mod search;
+mod status;
+mod submission;
 mod verdict;
 mod watch;
 
@@ -76,9 +98,11 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::beat::Speed;
 pub use self::beat::{Heartbeat, Hint, Life, NodeObservation};
+pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
 pub use self::explain::Explanation;
-pub use self::moves::schedule;
-pub(crate) use self::search::Search;
+pub use self::mover::schedule;
+pub use self::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
+pub(crate) use self::search::{Repairs, Search};
 pub use self::verdict::Verdict;
 
 /// Renamed to [`Heartbeat`].
@@ -89,7 +113,8 @@ pub type Beat = Heartbeat;
 #[deprecated(note = "renamed to `NodeObservation`")]
 pub type Sight = NodeObservation;
 
-use self::progress::{Moves, Redundancy};
+use self::disks::Disks;
+use self::progress::Moves;
 use self::watch::Watch;
 use super::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
@@ -115,9 +140,10 @@ pub struct Settings {
     pub calm: Duration,
     /// How long a node may stay fenced before its replicas are reassigned to other nodes.
     ///
-    /// Zero disables this, and also keeps the controller from adding the replicas that a partition lacks.
+    /// Zero disables this. The controller then also leaves the number of replicas and their racks to an operator's plan.
     pub replace_after: Duration,
-    /// Timeout after which a plan is canceled if it is waiting for an unavailable node or for its next part.
+    /// Timeout after which a copy that does not grow is canceled, a plan skips its blocked changes, and a plan that waits for
+    /// its next part is canceled.
     pub plan_patience: Duration,
     /// Limits on concurrent replica moves.
     pub limits: steps::Limits,
@@ -248,7 +274,7 @@ pub struct Controller {
     /// Node whose leaderships are being examined.
     examined: Option<LeaderRebalance>,
     moves: Moves,
-    redundancy: Redundancy,
+    disks: Disks,
 }
 
 impl Controller {
@@ -264,8 +290,8 @@ impl Controller {
             fences: VecDeque::new(),
             is_braking: false,
             examined: None,
-            moves: Moves::start(now),
-            redundancy: Redundancy::default(),
+            moves: Moves::default(),
+            disks: Disks::default(),
         }
     }
 
@@ -322,6 +348,26 @@ impl Controller {
         }
     }
 
+    /// Makes moves wait for the reports of the disks. The caller must deliver the [queries](Controller::take_disk_queries).
+    pub(crate) fn connect_disks(&mut self) {
+        self.disks.is_connected = true;
+    }
+
+    /// Returns the queries of the last review, each with its recipient.
+    pub(crate) fn take_disk_queries(&mut self) -> Vec<(NodeId, DiskQuery)> {
+        core::mem::take(&mut self.disks.queries)
+    }
+
+    pub(crate) fn handle_disk_report(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        report: DiskReport,
+        metadata: &Metadata,
+    ) {
+        self.disks.handle_report(now, node, report, metadata);
+    }
+
     /// Records that the log contains all commands of the last review up to this index.
     pub(crate) fn note_appended(&mut self, last: LogIndex) {
         let new = self.in_progress.values_mut().filter(|(_, at)| *at == LogIndex::default());
@@ -341,7 +387,7 @@ impl Controller {
         }
     }
 
-    /// Runs one reconciliation pass over all nodes and the current plan, and returns the commands to propose.
+    /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.
     ///
     /// `observation` supplies the Raft membership and the SWIM state of a node.
     pub fn review(
@@ -359,8 +405,9 @@ impl Controller {
         self.watch_states(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observation);
         commands.extend(self.move_leaders(now, metadata));
-        commands.extend(self.reconcile_plan(now, metadata, observation));
-        commands.extend(self.restore_redundancy(now, metadata, observation));
+        self.reconcile_partitions(now, metadata, observation);
+        commands.extend(self.submit_plan(now, metadata));
+        commands.extend(self.move_replicas(now, metadata));
         commands.retain(|command| self.ask(now, command));
         Review { commands, is_braking: self.is_braking }
     }

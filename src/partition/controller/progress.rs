@@ -1,106 +1,128 @@
-//! Progress of the controller in making, submitting and executing a plan.
+//! What the controller remembers of its repairs, and of its progress through a plan.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::goal::Goal;
 use super::search::SearchState;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::partition::metadata::{ActivePlan, Command, PlanId, Refusal};
+use crate::partition::metadata::{ActivePlan, Command, Metadata, PlanId, Refusal};
 use crate::partition::planner::Change;
 
 /// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
 /// to do for these.
 const PART: usize = 4096;
 
-/// What the controller remembers of plans.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Moves {
-    /// A plan of this controller that is not completely submitted, and whether a part of it is.
-    pub(super) draft: Option<(bool, Vec<Change>)>,
-    /// Where the search for a plan runs, and its state.
-    pub(super) search: SearchState,
-    /// Time at which the active plan is processed next.
-    pub(super) next_check: Instant,
-    /// Time at which the controller plans next for nodes that are being evacuated.
-    pub(super) plans_at: Instant,
-    /// Nodes that were being evacuated when the last plan was made.
-    pub(super) given_up: BTreeSet<NodeId>,
-    /// Nodes that had then been fenced for longer than a plan waits.
-    pub(super) absent: BTreeSet<NodeId>,
+    /// The goal and the latest plan at the last review.
+    pub(super) goal: Goal,
+    pub(super) last_plan: Option<PlanId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
-    /// Partitions whose reassignment was rejected in the current plan, with the epoch of the record at that time.
-    pub(super) refused: SortedMap<PartitionId, PartitionEpoch>,
-    /// Progress of the execution: the plan, whether it is being canceled, and the number of changes that are finished.
-    pub(super) passed: (PlanId, bool, usize),
-    /// Time since which the plan waits for an unavailable node.
-    pub(super) waits_since: Option<Instant>,
+    /// Partition at which the comparison continues.
+    pub(super) compared_next: Option<PartitionId>,
+    /// Where the search runs, and its state.
+    pub(super) search: SearchState,
+    /// Earliest time of the next search.
+    pub(super) searches_at: Instant,
+    /// The changes of the last search that are not done yet.
+    pub(super) repairs: SortedMap<PartitionId, Change>,
+    pub(super) draft: Option<Draft>,
     /// An incomplete plan from elsewhere: its ID, its number of changes, and since when it has had that many.
     pub(super) foreign_plan: Option<(PlanId, usize, Instant)>,
+    /// Time at which the mover runs next.
+    pub(super) next_check: Instant,
+    /// The plan to which the remaining fields refer, and whether it is being canceled.
+    plan: Option<(PlanId, bool)>,
+    /// Number of its changes that are finished.
+    pub(super) passed: usize,
+    /// Time since which all that is left of the current part is blocked.
+    pub(super) waits_since: Option<Instant>,
+    /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
+    refused: SortedMap<PartitionId, PartitionEpoch>,
+    /// Partitions whose reassignment has failed.
+    abandoned: BTreeSet<PartitionId>,
+}
+
+/// A plan of this controller that is not completely submitted.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Draft {
+    pub(super) changes: Vec<Change>,
+    /// Whether a part of it is submitted.
+    pub(super) has_begun: bool,
 }
 
 impl Moves {
-    pub(super) fn start(now: Instant) -> Moves {
-        Moves {
-            draft: None,
-            search: SearchState::default(),
-            next_check: now,
-            plans_at: now,
-            given_up: BTreeSet::new(),
-            absent: BTreeSet::new(),
-            superseded: BTreeSet::new(),
-            refused: SortedMap::new(),
-            passed: (PlanId::default(), false, 0),
-            waits_since: None,
-            foreign_plan: None,
+    /// Forgets the repairs, because they were computed for other nodes or another plan.
+    pub(super) fn discard_repairs(&mut self, now: Instant) {
+        self.repairs.clear();
+        self.searches_at = now;
+        if self.search == SearchState::Running {
+            self.search = SearchState::Outdated;
         }
     }
 
-    /// Returns the changes of a plan that are to be processed now.
-    pub(super) fn part<'a>(&mut self, plan: &'a ActivePlan) -> &'a [Change] {
-        let (id, is_cancelled, passed) = self.passed;
-        if (id, is_cancelled) != (plan.id, plan.is_cancelled) {
-            self.passed = (plan.id, plan.is_cancelled, 0);
-            return self.part(plan);
+    /// Begins anew if the plan has changed, and gives partitions that have changed since their rejection another chance.
+    pub(super) fn follow_plan(&mut self, metadata: &Metadata) {
+        let plan = metadata.plan().map(|plan| (plan.id, plan.is_cancelled));
+        if core::mem::replace(&mut self.plan, plan) != plan {
+            self.passed = 0;
+            self.waits_since = None;
+            self.refused.clear();
+            self.abandoned.clear();
         }
-        let rest = &plan.changes[passed.min(plan.changes.len())..];
+        self.refused
+            .retain(|id, epoch| metadata.partition(*id).is_some_and(|partition| partition.epoch == *epoch));
+    }
+
+    /// Returns the changes of a plan that are to be processed now.
+    pub(super) fn part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
+        let rest = &plan.changes[self.passed.min(plan.changes.len())..];
         &rest[..rest.len().min(Knob::PartitionsPerStep.or(PART))]
     }
 
     /// Passes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
     /// ends.
-    pub(super) fn pass(&mut self, now: Instant, plan: &ActivePlan) -> Vec<Command> {
-        let length = self.part(plan).len();
-        self.passed.2 += length;
-        if self.passed.2 < plan.changes.len() {
+    pub(super) fn pass(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
+        self.passed += self.part(plan).len();
+        self.waits_since = None;
+        if self.passed < plan.changes.len() {
             self.next_check = now;
-            return Vec::new();
+            return None;
         }
-        vec![Command::FinishPlan { plan: plan.id }]
+        Some(Command::FinishPlan { plan: plan.id })
     }
 
-    /// Records a rejected reassignment, so that it is not tried again until the partition changes or the plan ends.
+    /// Returns whether the plan leaves out a partition.
+    pub(super) fn skips(&self, id: PartitionId) -> bool {
+        self.refused.contains_key(&id) || self.abandoned.contains(&id)
+    }
+
+    pub(super) fn skipped(&self) -> BTreeSet<PartitionId> {
+        self.refused.keys().chain(&self.abandoned).copied().collect()
+    }
+
+    /// Records that a reassignment has failed. If the partition still has to move, the next search finds another way.
+    pub(super) fn abandon(&mut self, id: PartitionId) {
+        self.repairs.remove(&id);
+        if self.plan.is_some() {
+            self.abandoned.insert(id);
+        }
+    }
+
+    /// Records a rejected reassignment, so that the plan does not try it again until the partition changes.
     pub(super) fn note_refusal(&mut self, command: &Command, refusal: &Refusal) {
         let passes = matches!(refusal, Refusal::PartitionEpochStale { .. } | Refusal::NodeIsNotActive(_));
         if let Command::StartReassignment { partition, epoch, .. } = command
             && !passes
         {
+            self.repairs.remove(partition);
             self.refused.insert(*partition, *epoch);
         }
     }
-}
-
-/// What the controller remembers of missing replicas.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Redundancy {
-    /// Time since which some replicas are missing.
-    pub(super) since: Option<Instant>,
-    /// Last partition that was examined.
-    pub(super) after: Option<PartitionId>,
-    /// The partitions of which each node has damaged records, and the time until which that report counts.
-    pub(super) damaged: SortedMap<NodeId, (BTreeSet<PartitionId>, Instant)>,
 }

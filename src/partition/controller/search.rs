@@ -1,4 +1,4 @@
-//! Computes a plan that moves all replicas off the nodes that are being evacuated.
+//! Computes the repairs: the changes after which each partition is as its topic asks.
 //!
 //! With thousands of partitions this can take seconds, and a leader that blocks for that long loses its leadership. The
 //! driver can therefore run the search on another thread, with a copy of the metadata. Because the metadata may change
@@ -9,12 +9,20 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::NodeId;
+use super::disks::Disks;
+use super::goal::{Comparison, Goal};
+use super::moves::MoveReason;
+use super::status::{Status, status};
+use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::partition::metadata::{Metadata, Shared};
-use crate::partition::planner::Change;
+use crate::partition::planner::{self, Change, Placement, PlanNode};
 use crate::partition::planning;
 
-/// State of the search for a plan.
+/// Maximum number of repairs that the controller keeps in memory. Later searches find the others.
+const PENDING_MAX: usize = 4096;
+
+/// State of the search for repairs.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum SearchState {
     /// The controller searches itself, inside its review.
@@ -26,81 +34,144 @@ pub(super) enum SearchState {
     Requested,
     /// The driver runs a search.
     Running,
-    /// The search has finished; its plan has not been compared with the current set of nodes yet.
-    Finished,
+    /// The driver runs a search whose input has changed, so its result will be ignored.
+    Outdated,
 }
 
-/// Input of a search for a plan: a copy of everything it reads.
+/// Input of a search: a copy of everything it reads.
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
-    pub(super) given_up: BTreeSet<NodeId>,
-    pub(super) absent: BTreeSet<NodeId>,
+    pub(super) goal: Goal,
+    pub(super) disks: Disks,
+    /// Partitions that the active plan leaves out.
+    pub(super) skipped: BTreeSet<PartitionId>,
     pub(super) metadata: Shared,
 }
 
+/// The result of a search.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Repairs {
+    pub(crate) changes: Vec<Change>,
+    /// Whether they evacuate a node, and are to be submitted as a plan. They are then in ascending order.
+    pub(crate) is_plan: bool,
+}
+
 impl Search {
-    /// Runs the search. Returns no changes if there are no nodes that can take the replicas.
-    pub(crate) fn run(self) -> Vec<Change> {
-        plan_evacuation(&self.given_up, &self.absent, &self.metadata.into()).unwrap_or_default()
+    pub(crate) fn run(self) -> Repairs {
+        let metadata = self.metadata.into();
+        find(&self.goal.compare(&metadata), &self.disks, &self.skipped)
     }
 }
 
-/// Plans the moves after which the nodes that are being evacuated have no replicas.
+/// Finds the repairs. A partition for which no node has room gets a change all the same, which waits until one has.
+pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSet<PartitionId>) -> Repairs {
+    let Comparison { goal, metadata, .. } = *comparison;
+    let (nodes, mut placements) = problem(comparison, &planned(comparison, disks, skipped));
+    let mut reserved = disks.clone();
+    let mut changes = solve(&nodes, &placements, metadata, &mut |id, node| {
+        let leader = metadata.partition(id).and_then(|partition| partition.leader);
+        let fits = leader.is_some_and(|leader| reserved.obstacle(id, leader, node).is_none());
+        if fits {
+            reserved.reserve(id, node);
+        }
+        fits
+    });
+    let is_blocked =
+        |change: &Change| matches!(status(change, metadata, disks), Status::Blocked(_) | Status::Over);
+    let evacuates = |change: &Change| {
+        let replicas =
+            metadata.partition(change.partition).into_iter().flat_map(|partition| &partition.replicas);
+        replicas.filter(|node| goal.given_up.contains(node)).any(|node| !change.to.contains(node))
+    };
+    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !is_blocked(change)) {
+        changes.retain(|change| !is_blocked(change));
+        return Repairs { changes, is_plan: true };
+    }
+    placements
+        .retain(|placement| changes.binary_search_by_key(&placement.partition, |it| it.partition).is_err());
+    changes.extend(solve(&nodes, &placements, metadata, &mut |_, _| true));
+    let in_sync =
+        |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
+    changes.sort_by_cached_key(|change| (is_blocked(change), in_sync(change)));
+    changes.truncate(PENDING_MAX);
+    Repairs { changes, is_plan: false }
+}
+
+/// Returns the targets of the partitions that the active plan is going to move, unless they would need an evacuation.
+fn planned<'a>(
+    comparison: &Comparison<'a>,
+    disks: &Disks,
+    skipped: &BTreeSet<PartitionId>,
+) -> SortedMap<PartitionId, &'a [NodeId]> {
+    let Comparison { goal, metadata, .. } = *comparison;
+    let is_pending = |change: &&Change| {
+        !skipped.contains(&change.partition)
+            && !change.to.iter().any(|node| goal.given_up.contains(node))
+            && !matches!(status(change, metadata, disks), Status::Over | Status::Blocked(_))
+    };
+    let changes = metadata.plan().into_iter().flat_map(|plan| &plan.changes);
+    changes.filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
+}
+
+/// Returns the planner's input: the partitions that differ, and the nodes with all other replicas as their burden.
 ///
-/// Returns `None` if these nodes have no replicas, or if no replica can leave them.
-///
-/// A move completes only when all its replicas are in sync. So once nothing else can move, the remaining partitions also leave the
-/// `absent` nodes.
-pub(super) fn plan_evacuation(
-    given_up: &BTreeSet<NodeId>,
-    absent: &BTreeSet<NodeId>,
+/// A move completes only when all its replicas are in sync. So a partition also leaves its stuck replicas, unless it merely
+/// spans too few racks.
+fn problem(
+    comparison: &Comparison<'_>,
+    planned: &SortedMap<PartitionId, &[NodeId]>,
+) -> (Vec<PlanNode>, Vec<Placement>) {
+    let Comparison { goal, metadata, .. } = *comparison;
+    let mut burdens: SortedMap<NodeId, u64> = SortedMap::new();
+    let mut placements = Vec::new();
+    for (mut placement, (id, partition)) in
+        planning::placements(metadata).into_iter().zip(metadata.all_partitions())
+    {
+        match (planned.get(&id).copied(), comparison.difference(id, partition)) {
+            (None, Some(MoveReason::TooFewRacks)) => placements.push(placement),
+            (None, Some(_)) => {
+                placement.replicas.retain(|node| !goal.is_stuck(*node, partition));
+                placements.push(placement);
+            }
+            (target, _) => {
+                for node in target.unwrap_or(partition.target()) {
+                    *burdens.entry(*node).or_default() += 1;
+                }
+            }
+        }
+    }
+    let mut nodes = planning::nodes(metadata, |node| goal.given_up.contains(&node));
+    for node in &mut nodes {
+        node.burden = burdens.get(&node.id).copied().unwrap_or(0);
+    }
+    (nodes, placements)
+}
+
+/// Runs the planner, and returns those of its changes that lose no redundancy, in ascending order.
+fn solve(
+    nodes: &[PlanNode],
+    placements: &[Placement],
     metadata: &Metadata,
-) -> Option<Vec<Change>> {
-    if !have_replicas(given_up, metadata) {
-        return None;
-    }
-    let relieves = |change: &Change| removes(change, &change.from, given_up);
-    // A move in progress keeps its old replicas for as long as it waits for an absent node.
-    let unblocks = |change: &Change| {
-        let partition = metadata.partition(change.partition);
-        removes(change, &change.from, absent)
-            && partition.is_some_and(|partition| removes(change, &partition.replicas, given_up))
+    admit: &mut dyn FnMut(PartitionId, NodeId) -> bool,
+) -> Vec<Change> {
+    let changes = planner::repair(nodes, placements, admit).unwrap_or_default();
+    let mut targets: SortedMap<_, _> =
+        changes.into_iter().map(|change| (change.partition, change.to)).collect();
+    let complete = |placement: &Placement| {
+        let partition = metadata.partition(placement.partition)?;
+        let spec = &metadata.topic(placement.partition.topic)?.spec;
+        let from = partition.target().to_vec();
+        let mut to = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
+        // A draining node keeps a replica that no other node takes.
+        let fewest = from.len().min(usize::from(spec.replicas));
+        for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
+            if to.len() < fewest && !to.contains(node) {
+                to.push(*node);
+            }
+        }
+        let is_same = to.len() == from.len() && to.iter().all(|node| from.contains(node));
+        let is_enough = to.len() >= fewest.max(usize::from(spec.min_in_sync));
+        (is_enough && !is_same).then_some(Change { partition: placement.partition, from, to })
     };
-    let changes = possible_moves(given_up, metadata);
-    if changes.iter().any(relieves) {
-        return Some(changes);
-    }
-    if absent.is_subset(given_up) {
-        return None;
-    }
-    let mut changes = possible_moves(&(given_up | absent), metadata);
-    changes.retain(|change| relieves(change) || unblocks(change));
-    (!changes.is_empty()).then_some(changes)
-}
-
-/// Returns whether a change removes one of these `replicas` that is on one of these `nodes`.
-fn removes(change: &Change, replicas: &[NodeId], nodes: &BTreeSet<NodeId>) -> bool {
-    replicas.iter().any(|node| nodes.contains(node) && !change.to.contains(node))
-}
-
-/// Returns those moves of a rebalance without some nodes that can complete.
-fn possible_moves(without: &BTreeSet<NodeId>, metadata: &Metadata) -> Vec<Change> {
-    let nodes = planning::nodes(metadata, |node| without.contains(&node));
-    let Ok(mut plan) = planning::rebalance(metadata, &nodes) else { return Vec::new() };
-    let can_move = |change: &Change| {
-        let found = metadata.partition(change.partition).filter(|found| found.leader.is_some());
-        found.is_some_and(|found| stays_in_sync(change, &found.replicas, &found.in_sync))
-    };
-    plan.changes.retain(can_move);
-    plan.changes
-}
-
-/// Returns whether one of these nodes has a replica.
-pub(super) fn have_replicas(nodes: &BTreeSet<NodeId>, metadata: &Metadata) -> bool {
-    nodes.iter().any(|node| metadata.partitions_of(*node).next().is_some())
-}
-
-/// Returns whether all replicas that stay are in sync. A move that keeps another one would wait for it forever.
-fn stays_in_sync(change: &Change, replicas: &[NodeId], in_sync: &[NodeId]) -> bool {
-    replicas.iter().all(|node| !change.to.contains(node) || in_sync.contains(node))
+    placements.iter().filter_map(complete).collect()
 }

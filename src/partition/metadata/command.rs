@@ -83,7 +83,7 @@ pub enum Command {
     CreateTopic {
         /// Configuration of the topic.
         spec: TopicSpec,
-        /// Replicas of each partition, the preferred leader first.
+        /// Replicas of each partition, the preferred leader first. A majority must be active, and all below feature level 7.
         assignments: Vec<Vec<NodeId>>,
     },
     /// Deletes a topic.
@@ -499,6 +499,26 @@ pub enum Refusal {
     /// The plan has too many changes. Submit a smaller one.
     #[error("the plan would have more than {max} changes; submit a smaller one", max = super::PARTITIONS_MAX)]
     PlanTooLarge,
+    /// The change needs a higher feature level. Upgrade all nodes, and raise the level.
+    #[error(
+        "this change needs feature level {needed}, but the cluster has level {current}; upgrade all nodes, and raise the level"
+    )]
+    FeatureLevelTooLow {
+        /// Current feature level.
+        current: u16,
+        /// Level that the change needs.
+        needed: u16,
+    },
+    /// The replication factor would be below the topic's minimum ISR size. Lower that first.
+    #[error(
+        "a replication factor of {replicas} is below the topic's minimum of {min_in_sync} in-sync replicas; lower that minimum first"
+    )]
+    FactorBelowMinInSync {
+        /// Requested replication factor.
+        replicas: u16,
+        /// Minimum ISR size of the topic.
+        min_in_sync: u16,
+    },
 }
 
 fn or_none<T: core::fmt::Display>(value: &Option<T>) -> String {

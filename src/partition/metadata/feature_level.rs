@@ -28,6 +28,7 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// | | | A suspended member keeps its role as a voter or a standby. |
 /// | | | Grants can be exact, and can be changed one by one. Operators can end sessions, and restricted clients have a quota of them. |
 /// | 7 | 0.1.5 | The hash of a state tells different content from a different order. |
+/// | | | A topic's replication factor can change, and a topic can be created while a minority of its nodes is inactive. |
 ///
 /// A cluster lacks the features of the levels above its own. It also differs from the manual in the following ways.
 ///
@@ -39,6 +40,8 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 ///   of a member that is down halts them.
 /// - Only QUIC names the lineage of a sender. With a custom driver, a node can take the messages of a test system for those of
 ///   the member with its ID.
+/// - A topic keeps its replication factor, and is created only on active nodes.
+/// - A node of an earlier release reports no sizes, so a move from or to it can start although the target has no room.
 ///
 /// # Below level 6
 ///

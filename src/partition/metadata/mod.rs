@@ -42,7 +42,6 @@
 //! | `partition` | the state of a partition, and the rules for eligibility, elections and epochs |
 //! | `partitions` | commands for ISR changes, elections and reassignments |
 //! | `plans` | the plan in progress |
-//! | `short` | the index of partitions that lack replicas |
 //! | `spec` | topic configuration |
 //! | `survivor` | the metadata after a forced recovery from one node |
 //!
@@ -57,7 +56,6 @@ mod nodes;
 mod partition;
 mod partitions;
 mod plans;
-mod short;
 mod spec;
 mod survivor;
 mod topics;
@@ -73,13 +71,14 @@ pub use self::feature_level::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 pub use self::nodes::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
 pub use self::plans::{ActivePlan, PLAN_PART};
-use self::short::Short;
 pub use self::spec::{Recovery, TopicSpec};
 pub(crate) use self::survivor::Copies;
 pub use self::survivor::Holding;
 pub use self::topics::Topic;
+pub(crate) use self::topics::{FactorChange, RECONCILED};
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
+use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of partitions that the metadata can hold. Leaders enforce the lower [`PARTITIONS_ACCEPTED`].
@@ -120,8 +119,8 @@ pub struct Metadata {
     of_node: SortedMap<NodeId, BTreeSet<PartitionId>>,
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
-    /// Partitions with fewer replicas than their topics ask for; derived.
-    short: Short,
+    /// Partitions that are being reassigned; derived.
+    moving: BTreeSet<PartitionId>,
     /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
     lagging: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
@@ -184,7 +183,7 @@ impl Default for Metadata {
             state,
             of_node: SortedMap::new(),
             leaderless: BTreeSet::new(),
-            short: Short::default(),
+            moving: BTreeSet::new(),
             lagging: SortedMap::new(),
             partitions: 0,
             deltas: Vec::new(),
@@ -356,14 +355,23 @@ impl Metadata {
         changed + proposed + before.abs_diff(self.partitions)
     }
 
-    /// Returns the partitions that lack replicas, and are not being reassigned.
-    pub(crate) fn short(&self) -> &BTreeSet<PartitionId> {
-        &self.short.waiting
+    /// Iterates over the partitions that are being reassigned.
+    pub(crate) fn moving(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.moving.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
     }
 
-    /// Returns the partitions that lacked replicas when their reassignments began.
-    pub(crate) fn short_and_moving(&self) -> &BTreeSet<PartitionId> {
-        &self.short.moving
+    /// Iterates over the partitions from `first` on, in ascending order of ID.
+    pub(crate) fn partitions_from(
+        &self,
+        first: PartitionId,
+    ) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.state.topics.range(first.topic..).flat_map(move |(topic, record)| {
+            let skipped = if *topic == first.topic { first.number } else { 0 };
+            let rest = record.partitions.get(to_usize(skipped)..).unwrap_or_default();
+            (skipped..)
+                .zip(rest)
+                .map(|(number, partition)| (PartitionId { topic: *topic, number }, partition))
+        })
     }
 
     /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
@@ -432,7 +440,7 @@ impl Metadata {
     }
 
     /// Returns whether a node may be in sync and lead.
-    fn is_active(&self, node: NodeId) -> bool {
+    pub(crate) fn is_active(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|record| record.state == NodeState::Active)
     }
 
@@ -484,7 +492,7 @@ impl Metadata {
         let derived = Metadata::index(self.state.clone());
         let is_derived = derived.of_node == self.of_node
             && derived.leaderless == self.leaderless
-            && derived.short == self.short;
+            && derived.moving == self.moving;
         if is_derived && derived.lagging == self.lagging && derived.partitions == self.partitions {
             Ok(())
         } else {
@@ -506,7 +514,9 @@ impl Metadata {
                     metadata.leaderless.insert(id);
                 }
                 partition.count_lagging(&mut metadata.lagging);
-                metadata.short.note(id, partition, record.spec.replicas);
+                if partition.reassignment.is_some() {
+                    metadata.moving.insert(id);
+                }
             }
         }
         metadata

@@ -143,9 +143,25 @@ impl Partition {
     }
 
     /// Returns the effective minimum ISR size: the topic's minimum `of_topic`, capped at the number of replicas.
+    ///
+    /// A replica that is being added counts only once it has caught up, so that its copy blocks no writes.
     #[must_use]
     pub fn min_in_sync(&self, of_topic: u16) -> usize {
-        usize::from(of_topic).min(self.replicas.len())
+        let is_incomplete = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
+        usize::from(of_topic).min(self.replicas.len() - self.adding().filter(is_incomplete).count())
+    }
+
+    /// Returns whether the ISR is so large that no replica outside of it stays eligible.
+    ///
+    /// This counts all replicas, as every release does. An ISR below that size meets [`min_in_sync`](Partition::min_in_sync) only
+    /// if no replica is eligible, so no eligible replica misses a commit.
+    fn outgrows_eligible(&self, of_topic: u16) -> bool {
+        self.in_sync.len() >= usize::from(of_topic).min(self.replicas.len())
+    }
+
+    /// Returns the replicas that the partition has after its reassignment, or else its replicas.
+    pub(crate) fn target(&self) -> &[NodeId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.target)
     }
 
     /// Returns whether keeping only `replicas` is safe for committed records.
@@ -221,7 +237,7 @@ impl Partition {
 
     /// Removes all eligible replicas if enough are in sync to continue without them. Returns whether enough are.
     fn forget_eligible_if_enough(&mut self, rules: &Rules<'_>) -> bool {
-        let is_enough = self.in_sync.len() >= self.min_in_sync(rules.min_in_sync);
+        let is_enough = self.outgrows_eligible(rules.min_in_sync);
         if is_enough {
             self.eligible.clear();
             self.doubted.clear();
@@ -305,7 +321,7 @@ impl Partition {
         if self.in_sync.iter().any(|node| !is_active(*node)) {
             return Err("a replica in sync is on a node that is not active");
         }
-        if self.in_sync.len() >= self.min_in_sync(min_in_sync) && !self.eligible.is_empty() {
+        if self.outgrows_eligible(min_in_sync) && !self.eligible.is_empty() {
             return Err("a replica is listed as eligible although enough are in sync");
         }
         if self.epoch.value().max(self.leader_epoch.value()) > EPOCH_MAX {

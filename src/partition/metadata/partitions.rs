@@ -16,7 +16,7 @@ impl Metadata {
     /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.
     pub(super) fn change(&mut self, id: PartitionId, why: Why, change: impl FnOnce(&mut Partition)) {
         effort::spend(10);
-        let Metadata { state, deltas, leaderless, short, lagging, of_node, .. } = self;
+        let Metadata { state, deltas, leaderless, moving, lagging, of_node, .. } = self;
         let nodes = &state.nodes;
         let is_active =
             |node: NodeId| nodes.get(&node).is_some_and(|record| record.state == super::NodeState::Active);
@@ -45,7 +45,10 @@ impl Metadata {
         }
         before.uncount_lagging(lagging);
         partition.count_lagging(lagging);
-        short.note(id, partition, topic.spec.replicas);
+        match partition.reassignment {
+            Some(_) => moving.insert(id),
+            None => moving.remove(&id),
+        };
         match partition.leader {
             Some(_) => leaderless.remove(&id),
             None => leaderless.insert(id),

@@ -1,11 +1,13 @@
-//! Changes of topics: create, delete, add partitions, configure.
+//! Changes of topics: create, delete, add partitions, configure, change the replication factor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why};
+use super::{
+    Command, Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why,
+};
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_u64;
@@ -13,6 +15,18 @@ use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
+
+/// Feature level from which a replication factor can change, and a new partition can have replicas on inactive nodes.
+pub(crate) const RECONCILED: u16 = 7;
+
+/// Sets the replication factor of a topic. The released [`Command`] cannot have a variant for it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct FactorChange {
+    pub(crate) topic: TopicId,
+    /// Expected version of the configuration.
+    pub(crate) version: u32,
+    pub(crate) replicas: u16,
+}
 
 /// A topic and its partitions.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -85,7 +99,7 @@ impl Metadata {
             effort::spend(10);
             let place = PartitionId { topic: id, number };
             self.leaderless.remove(&place);
-            self.short.forget(place);
+            self.moving.remove(&place);
             partition.uncount_lagging(&mut self.lagging);
             for node in &partition.replicas {
                 let partitions = self.of_node.entry(*node).or_default();
@@ -137,7 +151,48 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
-    /// Checks that each assignment has `replicas` different nodes, all of them active.
+    /// Checks that a change of the replication factor would take effect.
+    pub(crate) fn check_factor(&self, change: FactorChange) -> Result<(), Refusal> {
+        if self.feature_level() < RECONCILED {
+            return Err(Refusal::FeatureLevelTooLow { current: self.feature_level(), needed: RECONCILED });
+        }
+        let topic = self.topic(change.topic).ok_or(Refusal::TopicUnknown(change.topic))?;
+        if topic.version != change.version {
+            return Err(Refusal::TopicVersionStale { current: topic.version });
+        }
+        let min_in_sync = topic.spec.min_in_sync;
+        if change.replicas < min_in_sync {
+            return Err(Refusal::FactorBelowMinInSync { replicas: change.replicas, min_in_sync });
+        }
+        Ok(())
+    }
+
+    /// Changes a replication factor, unless the change is invalid. The controller then adds or removes the replicas.
+    pub(crate) fn set_factor(&mut self, change: FactorChange) {
+        if self.check_factor(change).is_ok()
+            && let Some(topic) = self.state.topics.get_mut(&change.topic)
+        {
+            let topic = Arc::make_mut(topic);
+            topic.spec.replicas = change.replicas;
+            topic.version = topic.version.wrapping_add(1);
+        }
+    }
+
+    /// Returns whether a command places new replicas on an inactive node, which releases before 0.1.5 reject.
+    pub(crate) fn assigns_to_inactive(&self, command: &Command) -> bool {
+        let (Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. }) = command
+        else {
+            return false;
+        };
+        assignments.iter().flatten().any(|node| !self.is_active(*node))
+    }
+
+    /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
+    pub(crate) fn inactive_max(&self, replicas: u16) -> usize {
+        if self.feature_level() < RECONCILED { 0 } else { usize::from(replicas.saturating_sub(1) / 2) }
+    }
+
+    /// Checks that each assignment has `replicas` different nodes, and that enough of them are active.
     fn check_assignments(&self, replicas: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
@@ -151,9 +206,11 @@ impl Metadata {
             if different.len() != assignment.len() || assignment.len() != usize::from(replicas) {
                 return Err(Refusal::Assignment { number, replicas });
             }
+            let mut inactive = 0;
             for node in assignment {
                 self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
-                if !self.is_active(*node) {
+                inactive += usize::from(!self.is_active(*node));
+                if inactive > self.inactive_max(replicas) {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }
             }
@@ -162,15 +219,23 @@ impl Metadata {
     }
 
     fn append(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
+        let new = |assignment: &Vec<NodeId>| {
+            let mut partition = Partition::new(assignment);
+            partition.in_sync.retain(|node| self.is_active(*node));
+            partition.leader = assignment.iter().copied().find(|node| self.is_active(*node));
+            partition
+        };
+        let partitions: Vec<Partition> = assignments.iter().map(new).collect();
         let topic = self.state.topics.get_mut(&id).expect("the caller has found or created the topic");
         let topic = Arc::make_mut(topic);
         let first = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
-        for (number, assignment) in (first..).zip(assignments) {
+        for (number, partition) in (first..).zip(partitions) {
             effort::spend(10);
-            topic.partitions.push(Partition::new(assignment));
-            for node in assignment {
+            for node in &partition.replicas {
                 self.of_node.entry(*node).or_default().insert(PartitionId { topic: id, number });
             }
+            partition.count_lagging(&mut self.lagging);
+            topic.partitions.push(partition);
         }
         self.partitions += assignments.len();
         self.deltas.push(Delta::Topic(id));

@@ -65,7 +65,7 @@ pub(super) struct Board<'a> {
     pub(super) dropped: Vec<(usize, u32)>,
     /// Current replicas of all rows, with `NO_NODE` for nodes that are not known.
     current: Vec<u32>,
-    /// Number of current replicas of each node, used to choose the node that drops one.
+    /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
     current_load: Vec<u64>,
     /// Rack of each seat. This list and `takes` are separate because they are read most often.
     rack_of: Vec<usize>,
@@ -192,6 +192,7 @@ impl<'a> Board<'a> {
             let place = slots.iter().position(|node| *node == worst).expect("it was found there");
             let slot = to_usize(row.first) + place;
             self.slots.remove(slot);
+            self.current_load[to_usize(worst)] -= 1;
             if self.takes(worst) {
                 self.dropped.push((number, worst));
             }

@@ -11,12 +11,11 @@
 
 use super::board::{Board, NO_NODE};
 use super::chain::{self, Reached, Step};
-use super::quota::{self, Levels};
+use super::quota::Levels;
 use crate::base::primitives::to_usize;
 
-/// Changes the order of replicas until leaderships are as balanced as possible.
-pub(super) fn balance(board: &mut Board<'_>) {
-    let mut levels = quota::leaders(board, &counts(board));
+/// Changes the order of replicas until the leaderships are as close to their quotas as possible.
+pub(super) fn balance(board: &mut Board<'_>, mut levels: Levels) {
     let over: Vec<u32> = levels.all_over().collect();
     if over.is_empty() {
         return;

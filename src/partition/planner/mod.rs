@@ -36,10 +36,13 @@
 //!
 //! The [`Certificate`] reports the quality of the plan, including a lower bound on the moves of any comparable plan.
 //!
+//! The controller's automatic moves balance nothing. For them, `repair` follows the first step: it places the missing replicas
+//! on nodes that have room, and spreads each partition over the racks.
+//!
 //! # Scope
 //!
 //! The planner neither copies data nor carries out plans: [`steps`] schedules the changes, and the controller proposes
-//! them. It ignores the size of partitions, and counts each replica as one unit.
+//! them. For the balance, it counts each replica as one unit, whatever its size.
 //!
 //! The planner proves that a plan has the fewest possible moves only for up to a few thousand pairs of partition and
 //! node. For larger clusters, it reports how far the plan can be from the minimum.
@@ -51,6 +54,7 @@ mod exact;
 mod fill;
 mod leaders;
 mod quota;
+mod repair;
 pub mod steps;
 
 use core::ops::RangeInclusive;
@@ -59,6 +63,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{Certificate, Proof, Unsatisfied};
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 
 /// A node that a plan may use.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -193,17 +198,62 @@ pub enum PlanError {
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
     let before = certificate::InitialBalance::of(&board);
-    let mut levels = quota::replicas(&board);
-    let due = certificate::due(&board, &levels);
-    let left = fill::fill(&mut board, &mut levels);
-    chain::finish(&mut board, &mut levels, left);
-    let reaches_bound = board.moves() <= certificate::lower_bound(&board, &levels, due) && levels.are_met();
-    let is_minimal = reaches_bound || exact::improve(&mut board, &mut levels);
-    let bound = certificate::lower_bound(&board, &levels, due);
-    board.restore_order();
-    leaders::balance(&mut board);
+    let Balanced { levels, bound, is_minimal } = balance_replicas(&mut board);
+    let leaderships = quota::leaders(&board, &leaders::counts(&board));
+    leaders::balance(&mut board, leaderships);
     let certificate = Certificate::of(&board, &levels, &before, bound, is_minimal);
     Ok(Plan { changes: board.changes(), certificate })
+}
+
+/// Places new partitions. `led` is the number of other partitions of which each node is the preferred leader.
+pub(crate) fn place(
+    nodes: &[PlanNode],
+    placements: &[Placement],
+    led: &SortedMap<NodeId, u64>,
+) -> Result<Vec<Change>, PlanError> {
+    let mut board = board::Board::new(nodes, placements)?;
+    balance_replicas(&mut board);
+    for row in 0..board.rows.len() {
+        repair::spread(&mut board, row, &mut |_, _| true);
+    }
+    let leaderships = quota::new_leaders(&board, &leaders::counts(&board), led);
+    leaders::balance(&mut board, leaderships);
+    Ok(board.changes())
+}
+
+/// Returns the changes that give partitions their replication factor and their best spread, and no others.
+pub(crate) fn repair(
+    nodes: &[PlanNode],
+    placements: &[Placement],
+    admit: repair::Admit<'_>,
+) -> Result<Vec<Change>, PlanError> {
+    let mut board = board::Board::new(nodes, placements)?;
+    for row in 0..board.rows.len() {
+        repair::fill(&mut board, row, admit);
+        repair::spread(&mut board, row, admit);
+    }
+    board.restore_order();
+    Ok(board.changes())
+}
+
+/// The result of steps 2 to 5.
+struct Balanced {
+    levels: quota::Levels,
+    /// Lower bound on the moves.
+    bound: u64,
+    is_minimal: bool,
+}
+
+fn balance_replicas(board: &mut board::Board<'_>) -> Balanced {
+    let mut levels = quota::replicas(board);
+    let due = certificate::due(board, &levels);
+    let left = fill::fill(board, &mut levels);
+    chain::finish(board, &mut levels, left);
+    let reaches_bound = board.moves() <= certificate::lower_bound(board, &levels, due) && levels.are_met();
+    let is_minimal = reaches_bound || exact::improve(board, &mut levels);
+    let bound = certificate::lower_bound(board, &levels, due);
+    board.restore_order();
+    Balanced { levels, bound, is_minimal }
 }
 
 /// Returns each node's share of the replicas, rounded down and up. The test that tries all plans measures balance by it.

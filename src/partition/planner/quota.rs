@@ -14,6 +14,7 @@
 use core::cmp::Reverse;
 
 use super::board::{Board, NO_NODE};
+use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
@@ -120,11 +121,24 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
 
 /// Computes the quotas of leaderships: by weight, but at most one for each replica of the node.
 pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Levels {
+    leaderships(board, led, |taker| taker)
+}
+
+/// Does the same for new partitions, whose order costs nothing to change. The nodes that lead the fewest `others` are rounded up.
+pub(super) fn new_leaders(board: &Board<'_>, led: &[u64], others: &SortedMap<NodeId, u64>) -> Levels {
+    leaderships(board, led, |taker| {
+        let others = others.get(&board.node_entries[to_usize(taker.node)].id).copied().unwrap_or(0);
+        Recipient { amount: 0, burden: (u128::from(others) << 32) / u128::from(taker.weight), ..taker }
+    })
+}
+
+fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Recipient) -> Levels {
     let mut levels =
         Levels { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
     let taker = |node: &u32| Recipient::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
-    let takers: Vec<Recipient> = board.racks.iter().flat_map(|rack| &rack.takers).map(taker).collect();
-    let total = takers.iter().map(|taker| taker.amount).sum();
+    let takers: Vec<Recipient> =
+        board.racks.iter().flat_map(|rack| &rack.takers).map(taker).map(adjust).collect();
+    let total = led.iter().sum();
     let shares = shares(&takers, total);
     hand_out(&mut levels, &shares, total, |_| (0, u64::MAX));
     levels

@@ -106,10 +106,12 @@ impl Schedule {
 }
 
 /// Progress of a change.
-enum ChangeProgress {
+#[derive(Debug)]
+pub(crate) enum ChangeProgress {
     Done,
     UnderWay,
     Stale,
+    /// The target of its next reassignment.
     Next(Vec<NodeId>),
 }
 
@@ -126,33 +128,54 @@ pub fn next<'a>(
     now: impl Fn(PartitionId) -> Option<Now<'a>>,
     limits: Limits,
 ) -> Schedule {
+    let mut stale = Vec::new();
+    let mut done = 0;
+    let mut open = Vec::new();
+    for change in changes {
+        let Some(state) = now(change.partition) else {
+            stale.push(change.partition);
+            continue;
+        };
+        match change_progress(change, &state) {
+            ChangeProgress::Done => done += 1,
+            ChangeProgress::UnderWay => open.push(Step { partition: change.partition, state, target: None }),
+            ChangeProgress::Next(target) if can_end(&state, &target) => {
+                open.push(Step { partition: change.partition, state, target: Some(target) });
+            }
+            // Otherwise it would use up the limits and wait forever.
+            ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
+        }
+    }
+    Schedule { done, stale, ..select(open, limits, &mut |_, _| true) }
+}
+
+/// A reassignment that is in progress, or could start.
+pub(crate) struct Step<'a> {
+    pub(crate) partition: PartitionId,
+    pub(crate) state: Now<'a>,
+    /// The replicas after it, or `None` if it is in progress.
+    pub(crate) target: Option<Vec<NodeId>>,
+}
+
+/// Selects the steps that start now. `admit` decides last, with the nodes that a step copies to.
+pub(crate) fn select(
+    steps: Vec<Step<'_>>,
+    limits: Limits,
+    admit: &mut dyn FnMut(PartitionId, &[NodeId]) -> bool,
+) -> Schedule {
     let mut schedule = Schedule::default();
     let mut loads = Loads { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
     let mut ready = Vec::new();
     let mut is_at_risk = false;
-    for change in changes {
-        let Some(current_state) = now(change.partition) else {
-            schedule.stale.push(change.partition);
+    for Step { partition, state, target } in steps {
+        is_at_risk |= state.leader.is_some() && state.is_at_risk();
+        if let Some(target) = target {
+            ready.push((!state.is_at_risk(), partition, state, target));
             continue;
-        };
-        match change_progress(change, &current_state) {
-            ChangeProgress::Done => schedule.done += 1,
-            ChangeProgress::Stale => schedule.stale.push(change.partition),
-            ChangeProgress::UnderWay => {
-                schedule.under_way += 1;
-                is_at_risk |= current_state.leader.is_some() && current_state.is_at_risk();
-                for node in current_state.adding {
-                    loads.add(*node, current_state.leader);
-                }
-            }
-            // Otherwise it would use up the limits and wait forever.
-            ChangeProgress::Next(target) if !can_end(&current_state, &target) => {
-                schedule.stale.push(change.partition)
-            }
-            ChangeProgress::Next(target) => {
-                is_at_risk |= current_state.is_at_risk();
-                ready.push((!current_state.is_at_risk(), change.partition, current_state, target));
-            }
+        }
+        schedule.under_way += 1;
+        for node in state.adding.iter().filter(|node| !state.in_sync.contains(node)) {
+            loads.add(*node, state.leader);
         }
     }
     ready.sort_by_key(|(is_safe, partition, _, _)| (*is_safe, *partition));
@@ -161,7 +184,8 @@ pub fn next<'a>(
             target.iter().copied().filter(|node| !current_state.replicas.contains(node)).collect();
         let is_paused = is_at_risk && is_safe && !copied.is_empty();
         schedule.is_paused |= is_paused;
-        if is_paused || copied.iter().any(|node| !loads.has_room(*node, current_state.leader)) {
+        let is_limited = copied.iter().any(|node| !loads.has_room(*node, current_state.leader));
+        if is_paused || is_limited || !admit(partition, &copied) {
             schedule.waiting += 1;
             continue;
         }
@@ -182,7 +206,8 @@ fn can_end(now: &Now<'_>, target: &[NodeId]) -> bool {
     now.leader.is_some() && (!is_move || target.iter().filter(stays).all(|node| now.in_sync.contains(node)))
 }
 
-fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress {
+/// Returns how far a change has come.
+pub(crate) fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress {
     let is_known = |node: &NodeId| change.from.contains(node) || change.to.contains(node);
     if !now.replicas.iter().all(is_known) {
         return ChangeProgress::Stale;
@@ -346,7 +371,7 @@ mod tests {
         let adding = ids(&[1, 2, 9]);
         let now = |partition: PartitionId| {
             Some(if partition.number == 0 {
-                Now { adding: &adding[2..], is_reassigning: true, ..current_state(&adding) }
+                Now { adding: &adding[2..], is_reassigning: true, in_sync: &state, ..current_state(&adding) }
             } else {
                 current_state(&state)
             })

@@ -85,8 +85,9 @@ impl Replicas {
             fetched.fetch.knows = awaited.map_or(fetched.fetch.knows, |(_, fetch)| fetch.knows);
         }
         let is_asked = awaited == Some((from, fetched.fetch));
-        // Damaged records are not written. They are fetched again.
-        if !is_asked || !records.iter().all(|batch| records::is_sound(&batch.records)) {
+        let lacks_room = !records.is_empty() && self.usage.is_at_limit();
+        // Records that are damaged or have no room are not written. They are fetched again.
+        if !is_asked || lacks_room || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;
         }
         let hosted = Hosted::of(&mut self.hosted, id);

@@ -35,7 +35,7 @@
 //!
 //! A node whose disk is [full](super::log::Room) accepts no records. Producers get the error `Busy`, and followers ask
 //! only for the leader's log start offset, so that retention frees their disks too. The node reports when space is
-//! available again.
+//! available again. Before that, it limits the records that the replicas accept to the space that its store has measured.
 //!
 //! # Sessions
 //!
@@ -80,6 +80,7 @@ mod tail;
 mod tombstones;
 pub(crate) mod traffic;
 mod upstreams;
+mod usage;
 mod wall;
 mod window;
 mod writing;
@@ -98,6 +99,7 @@ use self::tail::Tails;
 use self::tombstones::Tombstones;
 use self::traffic::{Action, Traffic};
 use self::upstreams::Upstreams;
+use self::usage::Usage;
 use self::wall::WallClock;
 use self::window::Windows;
 use super::log::{Change, Read, Stored, What};
@@ -145,6 +147,7 @@ pub struct Replicas {
     /// Bytes of records in the open batch. `written_bytes` are those in the batch that is being written.
     open_bytes: usize,
     written_bytes: usize,
+    usage: Usage,
     timers: BTreeSet<(Instant, PartitionId)>,
     upstreams: Upstreams,
     windows: Windows,
@@ -193,6 +196,7 @@ impl Replicas {
             unwritten: BTreeSet::new(),
             open_bytes: 0,
             written_bytes: 0,
+            usage: Usage::default(),
             timers: BTreeSet::new(),
             upstreams: Upstreams::default(),
             windows: Windows::new(settings.message_bytes.saturating_mul(2)),
@@ -346,6 +350,7 @@ impl Replicas {
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += bytes;
+                    self.usage.accept(bytes, !hosted.replica.view().partition.in_sync.contains(&self.own));
                     self.change(id, What::Append(batch));
                 }
                 Effect::Truncate(end) => {

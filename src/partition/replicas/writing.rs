@@ -1,11 +1,12 @@
-//! Write batches: one at a time, for all replicas of the node.
+//! Write batches: one at a time, for all replicas of the node, and within the space of its disk.
 
 use serde::{Deserialize, Serialize};
 
 use super::Replicas;
 use super::hosted::Hosted;
+use super::usage::BATCH_OVERHEAD;
 use crate::base::effort;
-use crate::base::id::PartitionId;
+use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Change, What};
 use crate::partition::replica::Mark;
 
@@ -14,6 +15,8 @@ use crate::partition::replica::Mark;
 pub struct Marks {
     marks: Vec<(PartitionId, u64, Mark)>,
     bytes: usize,
+    /// The bytes that the process had accepted when the batch was closed.
+    accepted: u64,
 }
 
 impl Marks {
@@ -33,6 +36,31 @@ impl Replicas {
         }
     }
 
+    /// Returns the space that the durable records of this process have taken, in bytes.
+    pub(crate) fn written_total(&self) -> u64 {
+        self.usage.written
+    }
+
+    /// Returns the space of the records that replicas outside of the ISR have copied in this process, in bytes.
+    pub(crate) fn copied_total(&self) -> u64 {
+        self.usage.copied
+    }
+
+    /// Accepts records only until [`written_total`](Replicas::written_total) will reach `limit`.
+    pub(crate) fn limit_total(&mut self, limit: Option<u64>) {
+        self.usage.limit = limit;
+        self.touched.append(&mut self.postponed);
+    }
+
+    /// Returns an estimate of the bytes that a replica takes on disk, and the end of its log.
+    pub(crate) fn footprint(&self, id: PartitionId) -> Option<(u64, Offset)> {
+        let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
+        // The number of batches is unknown. Each has a record, and most have more bytes than their overhead.
+        let records = replica.log().end.value() - replica.log().start.value();
+        let overhead = records.saturating_mul(BATCH_OVERHEAD / 2).min(chunks.bytes());
+        Some((chunks.bytes() + overhead, replica.log().end))
+    }
+
     /// Returns the number of bytes of records deleted since the last call.
     pub(crate) fn take_deleted(&mut self) -> u64 {
         core::mem::take(&mut self.deleted_bytes)
@@ -41,7 +69,7 @@ impl Replicas {
     /// Returns whether the disk is full, or would have too many bytes to write with `more` additional ones.
     pub(super) fn is_disk_busy(&self, more: usize) -> bool {
         let unwritten = self.open_bytes + self.written_bytes + more;
-        unwritten > self.settings.unwritten_bytes_max || self.is_disk_full
+        unwritten > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
     }
 
     /// Closes the open write batch.
@@ -51,7 +79,8 @@ impl Replicas {
     #[must_use]
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
         let mut committed = Vec::new();
-        let mut marks = Marks { marks: Vec::new(), bytes: core::mem::take(&mut self.open_bytes) };
+        let bytes = core::mem::take(&mut self.open_bytes);
+        let mut marks = Marks { marks: Vec::new(), bytes, accepted: self.usage.accepted };
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(2);
@@ -68,6 +97,7 @@ impl Replicas {
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
         self.written_bytes -= marks.bytes.min(self.written_bytes);
+        self.usage.written = self.usage.written.max(marks.accepted);
         self.touched.append(&mut self.postponed);
         for (id, life, mark) in marks.marks {
             let Some(hosted) = self.hosted.get_mut(&id).filter(|hosted| hosted.life == life) else {

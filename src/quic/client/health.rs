@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem, Rejection};
-use crate::partition::metadata::{Metadata, Topic};
+use crate::partition::metadata::Metadata;
+use crate::partition::spread::{Crowding, Racks};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
@@ -28,10 +29,26 @@ pub struct ClusterHealth {
     pub pending_joins: Vec<PendingJoin>,
     /// The number of partitions without a leader.
     pub leaderless: usize,
-    /// The number of partitions with a replica outside the ISR, or with fewer replicas than their topic specifies.
+    /// The number of partitions with a replica outside the ISR, with fewer replicas than their topic specifies, or in too few racks.
     pub under_replicated: usize,
+    /// The partitions that span fewer racks than they could.
+    pub crowded: Vec<CrowdedPartition>,
     /// The members that are suspended because of a damaged disk, and have not been readmitted.
     pub suspended: Vec<NodeId>,
+}
+
+/// A partition with more replicas in one rack than the active nodes make necessary.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct CrowdedPartition {
+    /// Name of its topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The rack with the most of its replicas.
+    pub rack: String,
+    /// Number of its replicas in that rack.
+    pub replicas: usize,
 }
 
 /// The health of one member.
@@ -100,7 +117,7 @@ struct View {
 type Ready = SortedMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
-    /// Returns whether there is a leader, all members are present, ready and report nothing, and no replica is missing or out of sync.
+    /// Returns whether there is a leader, all members are present, ready and report nothing, and no partition is under-replicated.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_well =
@@ -157,8 +174,7 @@ impl Client {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
         }
-        let topics = metadata.iter().flat_map(Metadata::topics);
-        let under_replicated = topics.map(|(_, topic)| count_under_replicated(topic)).sum();
+        let (under_replicated, crowded) = metadata.as_ref().map(examine_partitions).unwrap_or_default();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
         Ok(ClusterHealth {
             leader,
@@ -166,6 +182,7 @@ impl Client {
             pending_joins,
             leaderless,
             under_replicated,
+            crowded,
             suspended: listed.suspended,
         })
     }
@@ -234,9 +251,21 @@ fn voters_of(members: &Members) -> Vec<NodeId> {
     members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
-fn count_under_replicated(topic: &Topic) -> usize {
-    let wanted = usize::from(topic.spec.replicas);
-    topic.partitions.iter().filter(|it| it.in_sync.len() < it.replicas.len().max(wanted)).count()
+/// Returns the number of under-replicated partitions, and those that span too few racks.
+fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
+    let racks = Racks::of(metadata);
+    let mut under_replicated = 0;
+    let mut crowded = Vec::new();
+    for (_, topic) in metadata.topics() {
+        for (partition, record) in (0..).zip(&topic.partitions) {
+            under_replicated += usize::from(racks.is_under_replicated(record, topic.spec.replicas));
+            if let Some(Crowding { rack, replicas }) = racks.crowding(&record.replicas) {
+                let topic = topic.spec.name.clone();
+                crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
+            }
+        }
+    }
+    (under_replicated, crowded)
 }
 
 /// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
@@ -297,6 +326,7 @@ mod tests {
             pending_joins,
             leaderless,
             under_replicated,
+            crowded: Vec::new(),
             suspended,
         };
         assert!(well.is_healthy());

@@ -119,9 +119,9 @@ impl RaftNode {
     ///
     /// This has no timeout. [`RaftNode::health`] reports why a node is not ready.
     ///
-    /// It also returns if the node's partition replicas cannot catch up without intervention, because its disk is full
-    /// or it remains fenced. The node still serves requests then, and your application may need to run in order to
-    /// delete data.
+    /// It also returns if the node's partition replicas cannot catch up without intervention, because its disk is full,
+    /// it remains fenced, or a copy has made no progress for 20 s. The node still serves requests then, and your
+    /// application may need to run in order to delete data.
     ///
     /// # Errors
     ///
@@ -129,7 +129,14 @@ impl RaftNode {
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
         loop {
             let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
-            if matches!(ready, Ok(()) | Err(NotReady::DiskFull | NotReady::Fenced)) {
+            if matches!(
+                ready,
+                Ok(())
+                    | Err(NotReady::DiskFull
+                        | NotReady::Fenced
+                        | NotReady::CopyStalled(_)
+                        | NotReady::TakeoverStalled(_))
+            ) {
                 return Ok(());
             }
             sleep(READY_INTERVAL).await;

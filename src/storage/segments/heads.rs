@@ -1,10 +1,12 @@
-//! Positions of the batches in one segment. They are read from the segment when needed, and cached.
+//! Positions of the batches in one segment. They are read from its [trailer](super::trailer) or its records, and cached.
 //!
 //! The positions of a log are kept in the order in which they were written, encoded in *blocks* of consecutive batches. Where
 //! blocks overlap, the log was truncated, and the later one counts. The [index](super::index) knows which part of the log
 //! still exists.
 
 use core::ops::Range;
+
+use serde::{Deserialize, Serialize};
 
 use super::index::LogExtent;
 use super::logs::{LocatedChange, PayloadLocation};
@@ -19,12 +21,18 @@ use crate::partition::replica::io::Stamp;
 const BLOCK_BYTES: usize = 4000;
 /// Approximate memory for an empty block and its place in the map, in bytes.
 const EMPTY_BYTES: usize = 250;
+/// Maximum size of an empty block in a trailer, with a section of its own, in bytes.
+const STORED_BLOCK_BYTES_MAX: usize = 80;
+/// Maximum size of a [`Packed`], in bytes.
+const PACKED_BYTES_MAX: usize = 48;
 
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
     blocks: SortedMap<PartitionId, Vec<Block>>,
     bytes: usize,
+    /// Upper bound on their size in a trailer, in bytes.
+    stored_bytes: usize,
     /// Offsets and right values of bytes that are wrong in the file.
     pub(super) corrections: Vec<(u64, u8)>,
     /// Whether some records of the segment are invalid.
@@ -35,12 +43,13 @@ pub(super) struct Heads {
     pub(super) has_placeholders: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Deserialize, Serialize)]
 struct Block {
     first: Offset,
     end: Offset,
     epoch: LeaderEpoch,
     /// A [`Packed`] for each batch.
+    #[serde(serialize_with = "codec::bytes")]
     encoded: Vec<u8>,
 }
 
@@ -97,6 +106,23 @@ impl Heads {
         self.bytes
     }
 
+    /// Returns an upper bound on the size of the trailer after `more` further batches, in bytes.
+    pub(super) fn trailer_bytes(&self, more: usize) -> usize {
+        self.stored_bytes + more * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
+    }
+
+    /// Iterates over the partitions in ascending order, each with its encoded blocks.
+    pub(super) fn encode(&self) -> impl Iterator<Item = (PartitionId, Vec<u8>)> {
+        self.blocks.iter().map(|(partition, blocks)| (*partition, codec::encode(blocks)))
+    }
+
+    /// Decodes the positions of one partition.
+    pub(super) fn decode(partition: PartitionId, encoded: &[u8]) -> Option<Heads> {
+        let blocks: Vec<Block> = codec::decode_state(encoded).ok()?;
+        let bytes = encoded.len() + blocks.len() * EMPTY_BYTES;
+        Some(Heads { blocks: SortedMap::from([(partition, blocks)]), bytes, ..Heads::default() })
+    }
+
     /// Applies the next change of a log.
     pub(super) fn note(&mut self, found: &LocatedChange<'_>) {
         let Some((partition, entry)) = found.batch() else { return };
@@ -107,11 +133,14 @@ impl Heads {
             |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;
         let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
             self.bytes += EMPTY_BYTES;
+            self.stored_bytes += STORED_BLOCK_BYTES_MAX;
             Block { first, end: first, epoch, encoded: Vec::new() }
         });
-        let before = block.encoded.capacity();
+        let capacity_before = block.encoded.capacity();
+        let length_before = block.encoded.len();
         codec::encode_into::<Packed>(&(count, stamp, time, length, records.at), &mut block.encoded);
-        self.bytes += block.encoded.capacity() - before;
+        self.bytes += block.encoded.capacity() - capacity_before;
+        self.stored_bytes += block.encoded.len() - length_before;
         block.end = entry.end();
         blocks.push(block);
     }

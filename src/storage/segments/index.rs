@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
-//! Its position there is read from the segment itself.
+//! Its position there is read from the segment's [trailer](super::trailer).
 
 use std::collections::VecDeque;
 

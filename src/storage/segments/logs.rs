@@ -143,6 +143,10 @@ impl LogWrites {
         has_payloads
     }
 
+    pub(super) fn batches(&self) -> usize {
+        self.payloads.len()
+    }
+
     /// Appends the payloads to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         for payload in &self.payloads {

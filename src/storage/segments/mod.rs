@@ -11,20 +11,20 @@
 //! the length nor the block map of the file, and an `fdatasync` is a single disk write. Each batch is one [`record`].
 //! When a segment is full, the next one starts with a *state* record, which holds all durable state except the entries.
 //! An old segment is thus needed only for its entries and partition records. Once those are obsolete, its file is
-//! recycled under a new number.
+//! recycled under a new number. The [trailer] of a full segment locates its partition records.
 //!
 //! ```text
-//!   log-…1   │ state │ batch │ batch │ batch │ batch ░░│      ░ zeros, or old bytes of a file that is used again
-//!   log-…2   │ state │ batch │ batch ░░░░░░░░░░░░░░░░░░│
-//!   spare-…  │ file for a later segment                │
+//!   log-…1   │ state │ batch │ batch │ batch ░│ trailer │     ░ zeros, or old bytes of a file that is used again
+//!   log-…2   │ state │ batch │ batch ░░░░░░░░░░░░░░░░░░░│
+//!   spare-…  │ file for a later segment                 │
 //!   snapshot-<index>-<term>
 //!   checkpoint                                             result of reading the first segments
 //! ```
 //!
 //! # A full disk
 //!
-//! The log rejects partition records when only the [reserve](spares) files are left for the next segment. Before that,
-//! it frees as much [room] as it can.
+//! The disk is full for partition records when only the [reserve](spares) files are left for the next segment. Before that,
+//! the log frees as much [room] as it can. The node [measures](space) the space ahead of its writes, so none of them fails.
 //!
 //! # Recovery
 //!
@@ -65,8 +65,10 @@ mod scrub;
 mod scrub_ahead;
 mod scrub_state;
 mod snapshots;
+mod space;
 mod spares;
 mod sweep;
+mod trailer;
 mod verification;
 
 use std::borrow::Cow;
@@ -78,6 +80,7 @@ use self::checkpoint::Checkpoints;
 use self::current::{Current, Full, SegmentCompaction};
 use self::folder::{AnyFolder, File};
 use self::format::{Change, Mark, Record, State};
+use self::heads::Heads;
 use self::heads_cache::HeadsCache;
 use self::index::Index;
 use self::logs::{LogRecord, LogWrites};
@@ -133,9 +136,11 @@ struct SegmentLog {
     compacted_in: u64,
     /// Whether the disk had no room for the last new file.
     is_short: bool,
-    /// Whether the disk was full at the start, and has not been found to have room since.
+    /// Whether the log has reported a full disk, and has not found room since.
     awaits_room: bool,
-    /// Whether Raft entries may use the margin of the current segment, because the node has started there and rations it.
+    /// Whether the node measures the space, and so stops writing records by itself.
+    is_measured: bool,
+    /// Whether Raft entries may use the margin of the current segment, because the node rations it.
     is_margin_rationed: bool,
     current: Current,
     state: State,
@@ -197,6 +202,7 @@ impl SegmentLog {
             compacted_in: found.current.segment.number,
             is_short: false,
             awaits_room: false,
+            is_measured: false,
             is_margin_rationed: false,
             current: found.current,
             state: replay.state,
@@ -213,6 +219,7 @@ impl SegmentLog {
             failed_reads: 0,
             corrected_bits: found.corrected_bits,
         };
+        storage.heads_cache.begin(storage.current.segment.number, found.heads);
         let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
@@ -256,7 +263,7 @@ impl SegmentLog {
         if !batch.entries.is_empty() && !is_compacted {
             self.keep_margin()?;
         }
-        let is_begun = self.make_room()?;
+        let is_begun = self.make_room(writing.batches())?;
         if has_seal {
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
         }
@@ -308,11 +315,13 @@ impl SegmentLog {
     /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
     ///
     /// The state is missing if the segment was created just before a crash. It is made durable before the
-    /// records after it. Returns whether a state was written.
-    fn make_room(&mut self) -> io::Result<bool> {
+    /// records after it. The record has this many `batches` of partitions. Returns whether a state was written.
+    fn make_room(&mut self, batches: usize) -> io::Result<bool> {
         let is_bare = self.current.is_bare();
         let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        let must_end = self.scrub.has_holes(self.current.segment.number) && !self.is_short;
+        let has_holes = self.scrub.has_holes(self.current.segment.number);
+        let must_end =
+            !self.is_short && (has_holes || (self.displaces_trailer(needed, batches) && self.restock(0)?));
         if !is_bare && !must_end && self.current.end + needed <= self.current.length {
             return Ok(false);
         }
@@ -331,6 +340,29 @@ impl SegmentLog {
         Ok(true)
     }
 
+    /// Returns whether a record of `needed` bytes fits into the current segment, but only in place of its trailer.
+    ///
+    /// A trailer is not worth more than a quarter of the segment.
+    fn displaces_trailer(&self, needed: u64, batches: usize) -> bool {
+        let Current { length, begin, end, .. } = self.current;
+        let heads = self.heads_cache.get(self.current.segment.number);
+        let trailer = to_u64(heads.map_or(0, |heads| heads.trailer_bytes(batches)));
+        begin < end && needed <= length / 4 && (end + needed..end + needed + trailer).contains(&length)
+    }
+
+    /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no room.
+    fn write_trailer(&mut self) -> io::Result<()> {
+        let full = self.current.fill();
+        let is_useful =
+            |heads: &&Heads| heads.trailer_bytes(0) > 0 && !heads.has_damage && heads.corrections.is_empty();
+        let heads = self.heads_cache.get(full.number).filter(is_useful);
+        let Some((at, bytes)) = heads.and_then(|heads| trailer::encode(heads, self.owner, &full)) else {
+            return Ok(());
+        };
+        self.current.file.write(at, &bytes)?;
+        self.current.file.sync()
+    }
+
     fn encode(&mut self, record: &Record<'_>) {
         self.buffer.clear();
         self.buffer.resize(RECORD_HEADER_BYTES, 0);
@@ -339,6 +371,7 @@ impl SegmentLog {
 
     /// Begins the next segment with the state in the buffer, and with room for `needed` bytes.
     fn rotate(&mut self, needed: u64) -> io::Result<()> {
+        self.write_trailer()?;
         let segment = Segment { number: self.current.segment.number + 1, salt: self.salt, owner: self.owner };
         let length = self.segment_bytes.max(HEADER_BYTES + needed);
         let spare = self.spares.take(length).or_else(|| {
@@ -356,7 +389,7 @@ impl SegmentLog {
         let before = core::mem::replace(&mut self.current, next);
         self.full.push_back(before.fill());
         self.is_margin_rationed = false;
-        self.heads_cache.begin(segment.number);
+        self.heads_cache.begin(segment.number, Heads::default());
         self.current.put_state(&mut self.buffer)
     }
 
@@ -441,6 +474,7 @@ impl Storage for SegmentLog {
         let result = match task {
             Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
             Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
+            Upkeep::Measure => self.measure().map(UpkeepResult::Measured),
         };
         result.map_err(|error| self.failed(&error))
     }

@@ -5,14 +5,14 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::SegmentLog;
 use super::content::read_readable;
 use super::current::Full;
+use super::folder::AnyFile;
 use super::heads::Heads;
-use super::index::LogExtent;
 use super::logs::PayloadLocation;
 use super::spares::segment_name;
-use crate::base::id::Offset;
+use super::{SegmentLog, trailer};
+use crate::base::id::{Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
 use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
@@ -21,6 +21,10 @@ use crate::partition::replica::io::Batch;
 
 /// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
 const GAP_BYTES_MAX: usize = 4096;
+/// Bytes by which such a gap may exceed the payload after it, which is enough for the headers of a record.
+const GAP_ALLOWANCE: usize = 128;
+/// Maximum number of trailers that one read consults, because writes wait for it.
+const TRAILERS_PER_READ: usize = 16;
 /// Number of failed reads after which a damaged segment is scanned again. A bad sector can take seconds, but may recover.
 const FAILURES_PER_SCAN: u64 = 16;
 
@@ -37,14 +41,17 @@ impl SegmentLog {
         let was_cached = self.heads_cache.has(stretch.segment);
         let mut batches = self.read_sound(&read)?;
         if batches.is_empty() && was_cached {
-            // A scan finds out what is damaged, and corrects a flipped bit.
             self.failed_reads += 1;
             if !self.heads_cache.has_damage(stretch.segment)
                 || self.failed_reads.is_multiple_of(FAILURES_PER_SCAN)
             {
                 self.heads_cache.remove(stretch.segment);
-                batches = self.read_sound(&read)?;
             }
+        }
+        if batches.is_empty() && !self.heads_cache.has(stretch.segment) {
+            // A scan finds out what is damaged, and corrects a flipped bit.
+            self.heads(stretch.segment)?;
+            batches = self.read_sound(&read)?;
         }
         if !batches.is_empty() {
             return Ok(Ok(batches));
@@ -60,7 +67,8 @@ impl SegmentLog {
         let entries = self.select(read)?;
         let are_close = |before: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
             let gap = next.records.range().start.checked_sub(before.records.range().end);
-            before.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)
+            let gap_max = GAP_BYTES_MAX.min(next.records.range().len() + GAP_ALLOWANCE);
+            before.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
         };
         let mut batches = Vec::with_capacity(entries.len());
         for close in entries.chunk_by(are_close) {
@@ -76,15 +84,24 @@ impl SegmentLog {
         Ok(batches)
     }
 
-    /// Finds the batches of a read in all segments whose positions are in memory, but in at least one segment.
+    /// Finds the batches of a read. Only the first segment is scanned for them, if that is necessary.
     fn select(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let (mut found, mut from, mut left) = (Vec::new(), read.from, read.bytes);
+        let mut trailers = 0;
         loop {
-            let is_at_hand = |stretch: &LogExtent| found.is_empty() || self.heads_cache.has(stretch.segment);
-            let Some(stretch) = self.index.stretches(read.partition, from).next().filter(is_at_hand) else {
+            let Some(stretch) = self.index.stretches(read.partition, from).next() else { return Ok(found) };
+            let next = if self.heads_cache.has(stretch.segment) {
+                self.heads(stretch.segment)?.find(read.partition, &stretch, from)
+            } else if trailers < TRAILERS_PER_READ
+                && let Some(heads) = self.section(stretch.segment, read.partition)
+            {
+                trailers += 1;
+                heads.find(read.partition, &stretch, from)
+            } else if found.is_empty() {
+                self.heads(stretch.segment)?.find(read.partition, &stretch, from)
+            } else {
                 return Ok(found);
             };
-            let next = self.heads(stretch.segment)?.find(read.partition, &stretch, from);
             if next.is_empty() {
                 return Ok(found);
             }
@@ -108,17 +125,8 @@ impl SegmentLog {
         let (first, last) = close.first().zip(close.last()).expect("a chunk is not empty");
         let PayloadLocation { segment, at, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(at)];
-        if segment == self.current.segment.number {
-            read_readable(&*self.current.file, at, &mut bytes)?;
-        } else {
-            let file = match self.reader.take() {
-                Some((open, file)) if open == segment => file,
-                Some(_) | None => self.folder.open(&segment_name(segment))?,
-            };
-            read_readable(&*file, at, &mut bytes)?;
-            self.reader = Some((segment, file));
-        }
-        for (wrong, right) in &self.heads(segment)?.corrections {
+        read_readable(self.file(segment)?, at, &mut bytes)?;
+        for (wrong, right) in self.heads_cache.get(segment).iter().flat_map(|heads| &heads.corrections) {
             if let Some(byte) = wrong.checked_sub(at).and_then(|within| bytes.get_mut(to_usize(within))) {
                 *byte = *right;
             }
@@ -132,6 +140,32 @@ impl SegmentLog {
         Ok(bytes.into_boxed_slice().into())
     }
 
+    fn file(&mut self, segment: u64) -> io::Result<&dyn AnyFile> {
+        if segment == self.current.segment.number {
+            return Ok(&*self.current.file);
+        }
+        let file = match self.reader.take() {
+            Some((open, file)) if open == segment => file,
+            Some(_) | None => self.folder.open(&segment_name(segment))?,
+        };
+        Ok(&*self.reader.insert((segment, file)).1)
+    }
+
+    /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
+    fn section(&mut self, segment: u64, partition: PartitionId) -> Option<&Heads> {
+        if segment == self.current.segment.number || self.scrub.has_holes(segment) {
+            return None;
+        }
+        if self.heads_cache.section(segment, partition).is_none() {
+            let full = self.segment(segment)?;
+            let owner = self.owner;
+            let heads = trailer::read(self.file(segment).ok()?, owner, &full, partition)?;
+            self.heads_cache.add_section(segment, partition, heads);
+        }
+        self.heads_cache.section(segment, partition)
+    }
+
+    /// Returns the positions of all batches in a segment, and scans it if necessary.
     fn heads(&mut self, segment: u64) -> io::Result<&Heads> {
         let full = self.segment(segment).unwrap_or_else(|| self.current.fill());
         self.heads_cache.look(&*self.folder, self.owner, &full)

@@ -23,6 +23,8 @@ use super::current::{Current, Full};
 use super::folder::{AnyFolder, File};
 use super::format::Record;
 use super::gap::{self, Gap};
+use super::heads::Heads;
+use super::heads_cache::scan_content;
 use super::record::{HEADER_BYTES, Segment, record_bytes};
 use super::replay::{Next, Replay, Replayed, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
@@ -54,6 +56,8 @@ pub(super) enum Scope<'a> {
 pub(super) struct RecoveredLog {
     pub(super) spares: Spares,
     pub(super) current: Current,
+    /// Positions of the batches in the current segment.
+    pub(super) heads: Heads,
     pub(super) replay: Replay,
     pub(super) corrected_bits: usize,
     /// Damage in records of partitions, with which the node continues.
@@ -112,8 +116,8 @@ pub(super) fn read(
     }
     remove_leftovers(folder, &names, &replay).map_err(failed)?;
     let (serial, checksum) = (replay.serial, replay.checksum);
-    let current = match last {
-        Some((Content { segment, bytes, .. }, Replayed { full, latest })) => {
+    let current = match &last {
+        &Some((Content { segment, ref bytes, .. }, Replayed { full, latest })) => {
             let Full { length, written, end, highest, .. } = full;
             let mut file = folder.open(&segment_name(segment.number)).map_err(failed)?;
             match settle(folder, &mut file, latest, &bytes[..to_usize(end).min(bytes.len())]) {
@@ -128,7 +132,13 @@ pub(super) fn read(
             began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
         }
     };
-    Ok(RecoveredLog { spares, current, replay, corrected_bits, damage })
+    let heads = match last {
+        Some((content, _)) if replay.index.is_in_use(current.segment.number) => {
+            scan_content(content, current.end)
+        }
+        Some(_) | None => Heads::default(),
+    };
+    Ok(RecoveredLog { spares, current, heads, replay, corrected_bits, damage })
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint. Returns whether a batch is still expected in one.

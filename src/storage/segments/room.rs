@@ -21,6 +21,7 @@
 //! | log entries since the last snapshot | `raft.snapshot_bytes` (rounded up to a segment), or twice the state if that is larger |
 //! | the active segment and preallocated segments | 9 segments, or 5 more than the log has used between two snapshots, records included, if that is larger |
 //! | snapshots | two |
+//! | the trailer of each segment | about 25 bytes for each batch |
 //! | the unused end of each segment | the size of one write, and on average at most half of the segment |
 //!
 //! When the disk fills up, space is reclaimed more aggressively, until at most 1/16 of the retained data plus one
@@ -113,6 +114,8 @@ impl SegmentLog {
     }
 
     /// Makes sure that the records of a batch leave the reserve of files untouched.
+    ///
+    /// If another program has taken the space since the node measured it, they may use one file of a complete reserve.
     pub(super) fn make_room_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
         let records = batch.logs.iter().map(|change| match &change.what {
             What::Append(batch) => batch.records.len() + RECORD_BYTES_MAX,
@@ -122,19 +125,32 @@ impl SegmentLog {
         });
         let entries = batch.entries.iter().map(|entry| entry.length() + RECORD_BYTES_MAX);
         let needed = record_bytes(records.chain(entries).sum());
-        if self.current.end + needed <= self.current.length {
+        if self.current.end + needed <= self.current.length
+            || self.reclaim()?
+            || (self.is_measured && self.spares.count() >= RESERVE)
+        {
             return Ok(());
         }
+        let reason = "the disk is full: free some space, or restart the node and delete a topic";
+        Err(io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+
+    /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
+    pub(super) fn reclaim(&mut self) -> io::Result<bool> {
         while !self.restock(0)? {
             let before = self.spares.count();
             while self.spares.count() <= before {
                 if !self.tidy_some()? {
-                    let reason = "the disk is full: free some space, or restart the node and delete a topic";
-                    return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
+                    return Ok(self.spares.count() > self.reserve());
                 }
             }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVE`].
+    pub(super) fn reserve(&self) -> usize {
+        self.full.len().min(RESERVE)
     }
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
@@ -163,11 +179,11 @@ impl SegmentLog {
             || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
     }
 
-    fn margin(&self) -> u64 {
+    pub(super) fn margin(&self) -> u64 {
         self.segment_bytes / MARGIN_SHARE
     }
 
-    fn left_in_segment(&self) -> u64 {
+    pub(super) fn left_in_segment(&self) -> u64 {
         self.current.length.saturating_sub(self.current.end)
     }
 
@@ -179,9 +195,9 @@ impl SegmentLog {
 
     /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
     ///
-    /// The reserve grows with the log, up to [`RESERVE`]. Returns whether the disk had room for the files.
+    /// Returns whether the disk had room for the files.
     pub(super) fn restock(&mut self, more: usize) -> io::Result<bool> {
-        let kept = self.full.len().min(RESERVE) + more;
+        let kept = self.reserve() + more;
         if self.spares.count() <= kept {
             self.supply.wait();
         }
@@ -204,7 +220,7 @@ impl SegmentLog {
     pub(super) fn stock_up(&mut self) {
         let segment = self.current.segment.number;
         if self.supply.is_due(segment) && self.current.end > self.current.length / 2 {
-            let kept = self.full.len().min(RESERVE);
+            let kept = self.reserve();
             self.supply.begin(&self.spares, self.segment_bytes, segment, kept);
         }
     }
@@ -235,6 +251,13 @@ impl SegmentLog {
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
     }
 
+    /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        let usage = self.usage(self.state.start());
+        let (live, all) = self.index.live_bytes(usage.last);
+        usage.written.saturating_sub(live + all / WASTE_SHARE + self.segment_bytes)
+    }
+
     /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
@@ -244,7 +267,7 @@ impl SegmentLog {
         Some(room.saturating_sub(kept))
     }
 
-    /// Checks whether a disk that was full at the start has room for several segments now, or else for the last snapshot that failed.
+    /// Checks whether a disk that was full has room for several segments now, or else for the last snapshot that failed.
     ///
     /// If all earlier segments are released, nothing more can be freed, and room for the next one is enough.
     pub(super) fn has_room_again(&mut self) -> bool {

@@ -265,6 +265,26 @@ async fn cluster_with_full_disks_recovers_when_a_topic_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_fill_the_disk_do_not_halt_the_node() {
+    let nodes = Nodes::new(1);
+    let running = launch(&nodes, 1, &SmallFolder::new(SHORT)).expect("it starts");
+    let client = nodes.client(Caller::Client);
+    let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
+    let partitions = Arc::new(PartitionManager::open(client.clone(), settings).await.expect("it opens"));
+    partitions.wait_for_nodes(1).await;
+    partitions.create_topic(NewTopic::new("large", 1)).await.expect("it is created");
+    client.put("key", "value").await.expect("there is room");
+    let mut written = 0;
+    while produce(&partitions, "large", written).await.is_ok() {
+        written += 1;
+    }
+    assert!(written * RECORD_BYTES > SEGMENTS * SHORT / 2, "{written} records");
+    assert_eq!(client.get("key").await, Ok(Some("value".into())));
+    partitions.delete_topic("large").await.expect("it frees space");
+    assert!(!running.task.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_fill_the_disk_can_be_deleted() {
     let nodes = Nodes::new(1);
     let mut supervisor = JoinSet::new();

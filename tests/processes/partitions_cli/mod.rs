@@ -11,6 +11,7 @@ mod lost_nodes;
 #[cfg(target_os = "linux")]
 mod memory;
 mod offline;
+mod placement;
 mod positions;
 mod read_only;
 mod recovery;

@@ -10,7 +10,7 @@ const LINES: &str = "tea\ncoffee\nwater\nmilk\n";
 
 impl Nodes {
     /// Stops a node as a service manager does.
-    fn stop(&mut self, node: u64) {
+    pub fn stop(&mut self, node: u64) {
         let mut process = self.processes.remove(&node).expect("it runs");
         send_signal(process.id(), "-TERM");
         assert!(process.wait().expect("it ends").success());

@@ -91,7 +91,9 @@ impl Checkers {
         if let Some(id) = self.survivor.unled() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        let is_missing = self.metadata.unsettled(others, self.removed());
+        let repaired = if shape.relieve_after > 0 { self.metadata.newest() } else { None };
+        let misplaced = || super::placement::misplacement(repaired?, &|_, _| true);
+        let is_missing = self.metadata.unsettled(others, self.removed()).or_else(misplaced);
         let records = &mut self.records;
         let are_judged = !self.ignored.contains(&Rule::Records);
         let unsettled = || {

@@ -92,7 +92,7 @@ exemptions! {
         compatibility("New features stay off"),
     DeposedLeader "a node is ready by the word of a deposed leader" WIDER_RULES,
     NoSpareReplica "an operator stops a node that a partition needs"
-        Ground::Open("A topic's replication factor cannot be changed"),
+        limit("A topic needs more replicas than `min_in_sync` to accept writes"),
     FounderMissing "a cluster cannot form without one of its founders"
         limit("all initial members must be running until the cluster has formed"),
     StrandedNewcomer "a joining node knows only lost nodes"

@@ -73,7 +73,9 @@ pub(super) fn judge(
 pub(super) fn lacking(metadata: &Metadata) -> Option<String> {
     let (id, record) = metadata.all_partitions().find(|(id, record)| {
         let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
-        record.leader.is_none() || record.in_sync.len() < wanted.max(record.replicas.len())
+        record.leader.is_none()
+            || record.in_sync.len() < wanted.max(record.replicas.len())
+            || super::placement::is_crowded(metadata, record)
     })?;
     Some(format!("{id} lacks a copy: {record:?}"))
 }

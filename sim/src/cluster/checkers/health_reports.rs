@@ -42,8 +42,8 @@ impl Checkers {
             self.copies.metadata().is_some_and(|metadata| metadata.partitions_of(*former).next().is_some())
         };
         let formers = self.removed().filter_map(NodeId::new).filter(has_replicas);
-        let true_reasons: Vec<String> =
-            formers.map(|former| NotReady::TakingOver(former).to_string()).collect();
+        let reasons = |former| [NotReady::TakingOver(former), NotReady::TakeoverStalled(former)];
+        let true_reasons: Vec<String> = formers.flat_map(reasons).map(|reason| reason.to_string()).collect();
         // A suspended node is no member, and may have lost its disk for good since.
         let is_true = |problem: &Problem| {
             matches!(problem, Problem::Suspended { node, .. }

@@ -54,6 +54,7 @@ mod mutual_exclusion;
 mod one_cluster;
 mod operations;
 mod oracle;
+pub(crate) mod placement;
 mod procedures;
 mod promises;
 mod read_indexes;

@@ -148,7 +148,8 @@ fn drain(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
     Some(Command::SetDraining { node, seen: metadata.node(node)?.changed, is_draining })
 }
 
-fn plan(metadata: &Metadata) -> Option<Command> {
+/// Returns the command that rebalances the cluster, unless it is balanced.
+pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
     let nodes = planning::nodes(metadata, |_| false);
     let changes = planning::rebalance(metadata, &nodes).ok()?.changes;
     let part = PlanPart::First { last: metadata.last_plan() };

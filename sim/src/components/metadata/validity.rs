@@ -92,9 +92,14 @@ fn can_register(metadata: &Metadata, new: &Registration) -> bool {
 }
 
 fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]) -> bool {
+    let is_available = |nodes: &Vec<NodeId>| {
+        let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
+        let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
+        active >= needed && nodes.iter().all(|node| metadata.node(*node).is_some())
+    };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
-        && assignments.iter().flatten().all(|node| is_active(metadata, *node))
+        && assignments.iter().all(is_available)
 }
 
 fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bool {

@@ -60,6 +60,9 @@ impl Storage for Disk {
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        if *task == Upkeep::Measure {
+            return Ok(UpkeepResult::Declined);
+        }
         let Upkeep::Repair { partition, batches } = task else {
             self.findings.ends_pass = true;
             return Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.findings)));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_cluster::id::{NodeId, Offset, TopicId};
-use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, Recovery, Topic};
+use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, Recovery, Topic, TopicSpec};
 use rivven_cluster::partition::planning::AssignError;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::quic::{
@@ -54,12 +54,15 @@ enum Action {
         #[command(flatten)]
         keep: RetentionOptions,
     },
-    /// Change the minimum ISR size or the retention. Other settings are kept.
+    /// Change the replication factor, the minimum ISR size or the retention. Other settings are kept.
     Configure {
         #[command(flatten)]
         access: Access,
         /// Name of the topic.
         name: String,
+        /// Replicas per partition. The cluster adds or removes them in the background.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+        replicas: Option<u16>,
         /// Minimum ISR size for writes.
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         min_in_sync: Option<u16>,
@@ -196,6 +199,34 @@ async fn offsets(
     Ok((manager, all))
 }
 
+/// Changes the settings of a topic in an order that never puts its minimum ISR size above its replication factor.
+async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &TopicSpec) -> Result<(), Failure> {
+    let TopicSpec { name, replicas, min_in_sync, retention, .. } = after;
+    if replicas < min_in_sync && *replicas != before.replicas {
+        return Err(Failure(format!(
+            "a replication factor of {replicas} is below the minimum of {min_in_sync} in-sync replicas; add `--min-in-sync {replicas}` or less"
+        )));
+    }
+    if *replicas > before.replicas {
+        manager.set_replication_factor(name, *replicas).await?;
+    }
+    let min_in_sync = (*min_in_sync != before.min_in_sync).then_some(*min_in_sync);
+    manager
+        .configure_topic(name, TopicChanges { min_in_sync, retention: Some(*retention), recovery: None })
+        .await?;
+    if *replicas < before.replicas {
+        manager.set_replication_factor(name, *replicas).await?;
+    }
+    println!("topic {name} is configured");
+    if *replicas != before.replicas {
+        let minimum = after.min_in_sync;
+        eprintln!(
+            "note: `plan show` lists the moves to {replicas} replicas; writes need {minimum} in sync (`--min-in-sync`)"
+        );
+    }
+    Ok(())
+}
+
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep } => {
@@ -221,20 +252,24 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             println!("topic {name} exists, with the id {id}");
             client.close();
         }
-        Action::Configure { access, name, min_in_sync, keep, keep_all } => {
+        Action::Configure { access, name, replicas, min_in_sync, keep, keep_all } => {
             keep.note_slips();
             let (client, manager) = access.partitions().await?;
             let unknown = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager
                 .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
-            let kept = spec.ok_or_else(unknown)?.retention;
-            let retention = Retention {
-                bytes: keep.keep_bytes.or(kept.bytes.filter(|_| !keep_all)),
-                seconds: keep.keep_seconds.or(kept.seconds.filter(|_| !keep_all)),
+            let before = spec.ok_or_else(unknown)?;
+            let kept = if *keep_all { Retention::default() } else { before.retention };
+            let after = TopicSpec {
+                replicas: replicas.unwrap_or(before.replicas),
+                min_in_sync: min_in_sync.unwrap_or(before.min_in_sync),
+                retention: Retention {
+                    bytes: keep.keep_bytes.or(kept.bytes),
+                    seconds: keep.keep_seconds.or(kept.seconds),
+                },
+                ..before.clone()
             };
-            let (min_in_sync, retention) = (*min_in_sync, Some(retention));
-            manager.configure_topic(name, TopicChanges { min_in_sync, retention, recovery: None }).await?;
-            println!("topic {name} is configured");
+            configure(&manager, &before, &after).await?;
             client.close();
         }
         Action::List { access, json } => {

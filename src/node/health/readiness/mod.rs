@@ -32,13 +32,15 @@
 //!
 //! While a quorum exists, one failed node normally leaves the others ready. The exception is a node that is waiting for
 //! a former member's replicas to move: it stays unready while another node that hosts those partitions is down.
+//!
+//! If the copies that a node waits for make no progress for 20 intervals, its reason says that they have stalled.
 
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{LogIndex, NodeId};
-use crate::base::primitives::to_u64;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 use crate::node::NotReady;
 use crate::node::context::Context;
@@ -46,7 +48,7 @@ use crate::node::membership::changes::enrolling::has_replicas_for;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::Probe;
-use crate::partition::metadata::{FenceReason, NodeState};
+use crate::partition::metadata::{FenceReason, NodeState, Partition};
 use crate::raft::{Membership, SoftState};
 
 /// Shortest interval between successful probes. It is the longest election timeout if that is longer.
@@ -55,8 +57,10 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const LAG_INTERVALS: u32 = 2;
 /// Number of intervals for which a successful probe counts.
 const VALID_INTERVALS: u32 = 6;
+/// Number of intervals without progress after which the copies that a node waits for count as stalled.
+const STALL_INTERVALS: u32 = 20;
 
-/// The probes of this node.
+/// The probes of this node, and the progress of the copies that it waits for.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
@@ -65,6 +69,18 @@ pub(in crate::node) struct Readiness {
     target: Option<(LogIndex, Instant)>,
     /// Time of the last probe whose index this node applied in time.
     caught_up: Option<Instant>,
+    /// Time at which the copies are compared next.
+    compares_at: Instant,
+    /// The copies that the node waits for, and the time since which they are unchanged.
+    awaited: Option<(Copies, Instant)>,
+}
+
+/// What changes while copies make progress.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+struct Copies {
+    copied_bytes: u64,
+    /// Number of the replicas that have yet to catch up or to move.
+    left: usize,
 }
 
 /// Sends a probe. Only the answer of the leader has an index.
@@ -113,8 +129,50 @@ impl Readiness {
         self.probes_at = probed.next_period(interval(cx)).max(cx.now);
     }
 
+    /// Notes whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
+    pub(in crate::node) fn watch_copies(&mut self, cx: &Context, copied_bytes: u64) {
+        if cx.now < self.compares_at {
+            return;
+        }
+        self.compares_at = cx.now + interval(cx);
+        let copies = self.awaited_replicas(cx).map(|left| Copies { copied_bytes, left });
+        if copies != self.awaited.map(|(before, _)| before) {
+            self.awaited = copies.map(|copies| (copies, cx.now));
+        }
+    }
+
+    /// Returns the number of replicas whose copies this active node waits for. The controller watches those that are being moved.
+    fn awaited_replicas(&self, cx: &Context) -> Option<usize> {
+        let metadata = cx.metadata();
+        if !metadata.is_active(cx.config.id) {
+            return None;
+        }
+        let is_copied = |partition: &Partition| {
+            partition.adding().any(|node| metadata.is_active(node) && !partition.in_sync.contains(&node))
+        };
+        match self.check_conditions(cx, false) {
+            Err(NotReady::OutOfSync(count)) => Some(to_usize(count)),
+            Err(NotReady::TakingOver(former))
+                if !metadata.moving().any(|(_, partition)| is_copied(partition)) =>
+            {
+                Some(metadata.replica_count(former))
+            }
+            Ok(()) | Err(_) => None,
+        }
+    }
+
     /// Checks that a node which has not halted is ready.
     pub(in crate::node) fn check(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+        let has_stalled =
+            self.awaited.is_some_and(|(_, since)| since + interval(cx) * STALL_INTERVALS <= cx.now);
+        match self.check_conditions(cx, lacks_room) {
+            Err(NotReady::OutOfSync(count)) if has_stalled => Err(NotReady::CopyStalled(count)),
+            Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
+            result => result,
+        }
+    }
+
+    fn check_conditions(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
         let own = cx.config.id;

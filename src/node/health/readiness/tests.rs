@@ -137,6 +137,8 @@ fn a_restarted_node_is_not_ready_until_it_is_in_sync_again() {
             assert!(ready(&cluster, slow).is_err(), "{break_time:?}");
         }
         assert_eq!(ready(&cluster, slow), Err(NotReady::OutOfSync(1)));
+        cluster.pass(SECOND * 10);
+        assert_eq!(ready(&cluster, slow), Err(NotReady::CopyStalled(1)));
         cluster.loses = Box::new(|_, _| false);
         cluster.pass(SECOND * 20);
         assert_eq!(ready(&cluster, slow), Ok(()));

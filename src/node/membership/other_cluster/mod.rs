@@ -113,7 +113,8 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::CommandLimit(_)
         | PeerMessage::HashPoll(_)
         | PeerMessage::Alterations(_)
-        | PeerMessage::Damaged(_)
+        | PeerMessage::DiskQuery(_)
+        | PeerMessage::DiskReport(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwards { .. }
         | PeerMessage::ReadIndex(_)

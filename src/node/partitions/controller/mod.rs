@@ -5,11 +5,9 @@
 //!   metadata ─────────────────────────────────────────────────────────────┼─► controller ─► commands ─► raft
 //! ```
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{NodeId, PartitionId, RequestId};
+use crate::base::id::{NodeId, RequestId};
 use crate::base::time::Instant;
 use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::Ordered;
@@ -19,17 +17,18 @@ use crate::node::context::work::Work;
 use crate::node::membership::changes::enrolling::superseded;
 use crate::node::parts::Part;
 use crate::node::protocol::job::JobId;
+use crate::node::protocol::request::NodeReply;
 use crate::node::{Event, Rejection, Reply};
-use crate::partition::controller::{Controller, Heartbeat, Hint, Life, NodeObservation, Speed};
+use crate::partition::controller::{
+    Controller, DiskQuery, DiskReport, Heartbeat, Hint, Life, NodeObservation, Repairs, Speed,
+};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Command};
-use crate::partition::planner::Change;
 use crate::raft::SoftState;
 use crate::swim::State;
 
 /// Maximum number of partition changes that are accepted from one message.
 const HEARD_AT_ONCE: usize = 10_000;
-const REPORTS_MISSED_MAX: u32 = 10;
 
 /// Controller, and the time of its next review.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -81,15 +80,21 @@ impl Control {
         }
     }
 
-    /// Passes a node's report of its damaged partitions to the controller. The node repeats it within an election timeout.
-    pub(in crate::node) fn note_damage(
-        &mut self,
-        cx: &Context,
-        from: NodeId,
-        partitions: BTreeSet<PartitionId>,
-    ) {
+    pub(in crate::node) fn take_disk_queries(&mut self) -> Vec<(NodeId, DiskQuery)> {
+        self.controller.as_mut().map(Controller::take_disk_queries).unwrap_or_default()
+    }
+
+    pub(in crate::node) fn handle_disk_report(&mut self, cx: &Context, from: NodeId, report: DiskReport) {
         if let Some(controller) = &mut self.controller {
-            controller.note_damage(from, partitions, cx.now + cx.election_timeout() * REPORTS_MISSED_MAX);
+            controller.handle_disk_report(cx.now, from, report, cx.metadata());
+        }
+    }
+
+    /// Answers a question about the moves of the controller.
+    pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
+        match &self.controller {
+            Some(controller) => cx.node_reply(&NodeReply::Moves(&controller.list_moves(cx.metadata()))),
+            None => cx.reject(absence(cx)),
         }
     }
 
@@ -101,21 +106,12 @@ impl Control {
                 let explained = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
                 Reply::Explained(Box::new(explained))
             }
-            None => {
-                let rejection = if cx.raft.is_none() {
-                    Rejection::NotFormed
-                } else if cx.config.partitioning.is_none() {
-                    Rejection::NoPartitions
-                } else {
-                    cx.not_leader()
-                };
-                cx.reject(rejection)
-            }
+            None => cx.reject(absence(cx)),
         };
         cx.reply(id, reply);
     }
 
-    /// Returns the search for a plan, if the controller waits for one.
+    /// Returns the search for repairs, if the controller waits for one.
     pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<Work> {
         let controller = self.controller.as_mut()?;
         controller.search_elsewhere();
@@ -123,10 +119,10 @@ impl Control {
         Some(Work::Plan(self.search?, Box::new(search)))
     }
 
-    /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
-    pub(in crate::node) fn plan_found(&mut self, job: JobId, changes: Vec<Change>) {
+    /// Passes the result of a search to the controller, unless it was requested in an earlier leadership.
+    pub(in crate::node) fn handle_repairs(&mut self, job: JobId, repairs: Repairs) {
         if self.search.take_if(|search| *search == job).is_some() {
-            self.controller.as_mut().expect("a search ends with its controller").found(changes);
+            self.controller.as_mut().expect("a search ends with its controller").found(repairs);
         }
     }
 }
@@ -168,6 +164,7 @@ impl Part for Control {
         *self = Control { driver_runs_jobs, ..Control::default() };
         if let (true, Some(settings)) = (cx.leads(), settings) {
             let mut controller = Controller::start(settings, cx.now);
+            controller.connect_disks();
             if driver_runs_jobs {
                 controller.search_elsewhere();
             }
@@ -181,6 +178,17 @@ impl Part for Control {
         if let Some(controller) = &mut self.controller {
             controller.note(cx.now, command, answer, deltas, metadata);
         }
+    }
+}
+
+/// Returns why this node has no controller.
+fn absence(cx: &Context) -> Rejection {
+    if cx.raft.is_none() {
+        Rejection::NotFormed
+    } else if cx.config.partitioning.is_none() {
+        Rejection::NoPartitions
+    } else {
+        cx.not_leader()
     }
 }
 

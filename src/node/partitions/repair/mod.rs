@@ -24,7 +24,6 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +39,6 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{RepairMessage, RepairRequest};
 use crate::node::{Event, Integrity, Output};
 use crate::partition::log::{Logs, Read};
-use crate::partition::metadata::Metadata;
 use crate::partition::records;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::Batch;
@@ -57,8 +55,6 @@ const SKIP_PAUSE: Duration = Duration::from_millis(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged ranges. Others are noted when they are found again.
 const DAMAGED_MAX: usize = 16_384;
-/// Maximum number of damaged partitions that the controller learns of.
-const REPORTED_MAX: usize = 1024;
 
 /// What a node knows of damage in its records, and the work on it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -127,11 +123,14 @@ impl Repair {
         Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
     }
 
-    /// Returns the partitions with damaged records that have fewer replicas than their topics ask for.
-    pub(in crate::node) fn damaged_and_short(&self, metadata: &Metadata) -> BTreeSet<PartitionId> {
-        let is_short =
-            |id: &PartitionId| metadata.short().contains(id) || metadata.short_and_moving().contains(id);
-        self.damaged.partitions().take(REPORTED_MAX).filter(is_short).collect()
+    /// Returns whether some of these records are known to be damaged.
+    pub(in crate::node) fn has_damage(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
+        self.damaged.overlaps(partition, offsets)
+    }
+
+    /// Returns whether the store has a task of the scrub or the repair.
+    pub(in crate::node) fn is_running(&self) -> bool {
+        self.running.is_some() && self.task.is_none()
     }
 
     /// Handles that the disk cannot read the record at an offset.
@@ -351,7 +350,10 @@ impl Repair {
                 }
                 return found.wants_snapshot;
             }
-            (Some(Running::Scrub), UpkeepResult::Repaired(_) | UpkeepResult::Declined) => {
+            (
+                Some(Running::Scrub),
+                UpkeepResult::Repaired(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
+            ) => {
                 self.scrub.end_step(cx.now, None);
             }
             (Some(Running::Repair(Source { partition, offsets, from })), UpkeepResult::Repaired(batches)) => {
@@ -361,7 +363,10 @@ impl Repair {
                     cx.event(Event::RecordsRepaired { partition, offsets, from });
                 }
             }
-            (Some(Running::Repair(_)), UpkeepResult::Scrubbed(_) | UpkeepResult::Declined) => {
+            (
+                Some(Running::Repair(_)),
+                UpkeepResult::Scrubbed(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
+            ) => {
                 self.attempt = None;
                 self.due = Some(cx.now + PAUSES[1]);
             }

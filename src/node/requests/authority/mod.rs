@@ -76,7 +76,10 @@ impl Rank {
         match request {
             // To an independent restore, the nodes of production are removed members. Their commands must still recognize it.
             NodeRequest::Lineage => Rank::Removed,
-            NodeRequest::Health | NodeRequest::AwaitApplied(_) => Rank::Client,
+            NodeRequest::Health
+            | NodeRequest::AwaitApplied(_)
+            | NodeRequest::Moves
+            | NodeRequest::SetFactor(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
             NodeRequest::Export(..)
             | NodeRequest::Policy
@@ -177,7 +180,8 @@ impl Rank {
             | PeerMessage::Superseded(_)
             | PeerMessage::Beat(_)
             | PeerMessage::Alterations(_)
-            | PeerMessage::Damaged(_)
+            | PeerMessage::DiskQuery(_)
+            | PeerMessage::DiskReport(_)
             | PeerMessage::HashPoll(_)
             | PeerMessage::Snapshot(SnapshotMessage::Received { .. })
             | PeerMessage::StateTransfer(StateMessage::Request(..) | StateMessage::WantsSnapshot(_))

@@ -25,6 +25,7 @@ use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{CallId, Config, Event, Input, Life, Limits, Notice, Partitioning, Reply, SnapshotMeta};
 use crate::node::{Message, Request, compat};
 use crate::partition::controller::Heartbeat;
+use crate::partition::metadata::FactorChange;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Election, PlanPart, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
@@ -215,6 +216,8 @@ fn extensions() -> Rows {
         NodeRequest::Health => NodeRequest::Health, CLIENTS;
         NodeRequest::Lineage => NodeRequest::Lineage, EVERYBODY;
         NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
+        NodeRequest::Moves => NodeRequest::Moves, CLIENTS;
+        NodeRequest::SetFactor(_) => NodeRequest::SetFactor(FactorChange { topic: TopicId::new(1), version: 1, replicas: 3 }), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
         NodeRequest::Priority(_) => NodeRequest::Priority(0), MEMBERS;
@@ -356,7 +359,8 @@ fn every_message_against_every_node() {
         PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(Vec::new()))), OF_MEMBERS;
         PeerMessage::ReadIndex(_) => PeerMessage::ReadIndex(call), OF_MEMBERS;
         PeerMessage::Beat(_) => PeerMessage::Beat(Box::new(beat)), OF_MEMBERS;
-        PeerMessage::Damaged(_) => PeerMessage::Damaged(Default::default()), OF_MEMBERS;
+        PeerMessage::DiskQuery(_) => PeerMessage::DiskQuery(Default::default()), OF_MEMBERS;
+        PeerMessage::DiskReport(_) => PeerMessage::DiskReport(Default::default()), OF_MEMBERS;
         PeerMessage::Alterations(_) => PeerMessage::Alterations(Vec::new()), OF_MEMBERS;
         PeerMessage::StateTransfer(StateMessage::Piece(..)) => PeerMessage::StateTransfer(StateMessage::Piece(1, "".into())), UNLESS_REMOVED;
         PeerMessage::StateTransfer(StateMessage::Request(..)) => PeerMessage::StateTransfer(StateMessage::Request(1, "".into())), OF_MEMBERS;

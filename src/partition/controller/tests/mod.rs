@@ -4,19 +4,22 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::id::{BootId, LogIndex, Token};
-use crate::base::primitives::to_usize;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::partition::metadata::command::{Alteration, Registration};
-use crate::partition::metadata::{Partition, Recovery, TopicSpec};
+use crate::partition::metadata::{FEATURE_LEVEL, Partition, Recovery, TopicSpec};
 use crate::partition::planning;
 use crate::partition::retention::Retention;
+use crate::partition::upkeep::Capacity;
 
 mod attacks;
 mod nodes;
 mod plans;
-mod redundancy;
+mod repairs;
 
 const TICK: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);
+/// Size of each partition, in bytes.
+const SIZE: u64 = 100;
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
@@ -32,6 +35,9 @@ struct Process {
     is_member: bool,
     /// What the members hold of it, of which process.
     hint: Option<(u64, Life)>,
+    rack: Option<String>,
+    /// Bytes that its disk has for records.
+    capacity: u64,
 }
 
 /// A cluster: metadata, controller, and nodes that have no replicas but say that they do.
@@ -46,6 +52,8 @@ struct World {
     /// Whether leaders say who is in sync.
     copies: bool,
     is_braking: bool,
+    /// Partitions whose leaders report damaged records.
+    damaged: BTreeSet<PartitionId>,
 }
 
 impl World {
@@ -60,6 +68,7 @@ impl World {
             log: Vec::new(),
             copies: true,
             is_braking: false,
+            damaged: BTreeSet::new(),
         };
         for node in 1..=nodes {
             world.arrive(node);
@@ -74,7 +83,16 @@ impl World {
 
     fn arrive(&mut self, node: u64) {
         let hint = Some((1, Life::Alive));
-        let process = Process { token: 0, boot: 1, speaks: true, is_leaving: false, is_member: true, hint };
+        let process = Process {
+            token: 0,
+            boot: 1,
+            speaks: true,
+            is_leaving: false,
+            is_member: true,
+            hint,
+            rack: None,
+            capacity: u64::MAX,
+        };
         self.processes.insert(node, process);
     }
 
@@ -126,6 +144,8 @@ impl World {
         let record = self.metadata.node(id(node));
         let registration = Registration {
             known: record.map(|record| record.epoch),
+            rack: self.processes.get(&node).and_then(|process| process.rack.clone()),
+            features: FEATURE_LEVEL,
             ..Registration::new(
                 id(node),
                 Token::new(token),
@@ -164,9 +184,31 @@ impl World {
             for command in self.review() {
                 let _ = self.execute(command);
             }
+            self.report_disks();
             if self.copies {
                 self.copy();
             }
+        }
+    }
+
+    /// Responds to the queries of a controller that is connected to the disks. A copy has no records until it is in sync.
+    fn report_disks(&mut self) {
+        for (node, query) in self.controller.take_disk_queries() {
+            let partitions = self.metadata.all_partitions();
+            let used_bytes = SIZE * to_u64(partitions.filter(|(_, it)| it.in_sync.contains(&node)).count());
+            let free_bytes = self.processes[&node.value()].capacity.saturating_sub(used_bytes);
+            let log = |id: &PartitionId| LogReport {
+                bytes: SIZE,
+                is_damaged: self.damaged.contains(id),
+                ..LogReport::default()
+            };
+            let report = DiskReport {
+                asked_at: query.asked_at,
+                capacity: Some(Capacity { free_bytes, used_bytes }),
+                pending_bytes: query.incoming.iter().map(|(_, size)| size).sum(),
+                logs: query.led.iter().map(|id| (*id, log(id))).collect(),
+            };
+            self.controller.handle_disk_report(self.now, node, report, &self.metadata);
         }
     }
 

@@ -139,7 +139,7 @@ fn sets(world: &World) -> Vec<BTreeSet<NodeId>> {
 
 /// Scenario 19.
 #[test]
-fn plan_blocked_by_unavailable_node_is_canceled_without_loss() {
+fn plan_blocked_by_unavailable_node_ends_without_loss() {
     let mut world = World::new(5, 20);
     world.copies = false;
     drain(&mut world, 5, true);
@@ -147,9 +147,11 @@ fn plan_blocked_by_unavailable_node_is_canceled_without_loss() {
     let target = world.partitions().iter().find_map(|(_, partition)| partition.adding().next()).unwrap();
     let plan = world.metadata.plan().unwrap().id;
     world.die(target.value());
-    world.pass(SECOND * 60);
+    world.pass(SECOND * 10);
+    world.copies = true;
+    world.pass(SECOND * 45);
     assert_eq!(world.metadata.plan().map(|plan| plan.id), Some(plan), "it may come back");
-    world.pass(SECOND * 20);
+    world.pass(SECOND * 25);
     assert_ne!(world.metadata.plan().map(|plan| plan.id), Some(plan));
     assert!(world.partitions().iter().all(|(_, partition)| partition.leader.is_some()));
 }

@@ -181,7 +181,7 @@ fn check_detects_a_wrong_derived_index() {
     let damages: [fn(&mut Metadata, PartitionId); 5] = [
         |metadata, _| metadata.of_node.clear(),
         |metadata, partition| metadata.leaderless.extend([partition]),
-        |metadata, partition| metadata.short.waiting.extend([partition]),
+        |metadata, partition| metadata.moving.extend([partition]),
         |metadata, _| metadata.lagging.extend([(id(1), 1)]),
         |metadata, _| metadata.partitions += 1,
     ];

@@ -47,6 +47,22 @@ fn survivor_leads_its_in_sync_partitions_despite_min_isr() {
     assert_eq!(partition.min_in_sync(2), 1, "it writes, too");
 }
 
+#[test]
+fn added_replica_counts_for_min_in_sync_once_it_has_caught_up() {
+    let mut world = World::new(3);
+    world.survive(3);
+    world.start(3);
+    world.arrive(4, 1);
+    world.arrive(5, 1);
+    world.reassign(&[3, 4, 5]).unwrap();
+    assert_eq!(world.partition().min_in_sync(2), 1);
+    world.alter(&[3, 4]).unwrap();
+    assert_eq!(world.partition().min_in_sync(2), 2);
+    world.fence(4).unwrap();
+    assert_eq!(world.looks(), (Some(3), vec![3], vec![4]));
+    assert_eq!(world.partition().min_in_sync(2), 2, "an eligible replica must miss no commit");
+}
+
 /// As a follower that said goodbye in order, and whose folder was then backed up.
 #[test]
 fn survivor_leads_incomplete_replica_in_recovering_state() {

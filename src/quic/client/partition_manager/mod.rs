@@ -14,6 +14,7 @@
 //! choice, and the cluster validates it.
 
 mod follower;
+mod placement;
 
 use core::fmt;
 use std::sync::{Arc, RwLock};
@@ -272,6 +273,8 @@ impl PartitionManager {
     }
 
     /// Creates a topic, and places its replicas on the active nodes.
+    ///
+    /// If those are too few, a minority of the replicas goes to nodes that are restarting, and catches up when they return.
     ///
     /// This is idempotent: it succeeds if an identical topic exists, for which `Recovery::Balanced` counts as
     /// `Manual`. On a new cluster, call [`wait_for_nodes`](Self::wait_for_nodes) first.
@@ -572,6 +575,8 @@ impl PartitionManager {
     }
 
     /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
+    ///
+    /// Of the automatic moves, only an evacuation is a plan. [`moves`](Self::moves) lists all of them.
     #[must_use]
     pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
         self.with_metadata(|metadata| {

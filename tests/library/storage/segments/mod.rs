@@ -1,6 +1,8 @@
 //! The segment log in a real folder: deleted records free their disk space.
 
 mod damage;
+#[cfg(target_os = "linux")]
+mod trailer;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -74,9 +74,15 @@ impl State {
         if *next.policy != *cluster.policy() {
             next.policy = Arc::new(cluster.policy().clone());
         }
-        let Some(ordered) = ordered else { return (next, Ok(())) };
-        next.metadata = Arc::new(cluster.metadata().clone());
-        let verdict = Arc::make_mut(&mut next.topics).follow(ordered, cluster.metadata());
+        let metadata = cluster.metadata();
+        let verdict = if let Some(ordered) = ordered {
+            Arc::make_mut(&mut next.topics).follow(ordered, metadata)
+        } else if let Some((topic, replicas)) = next.topics.factor_change(metadata) {
+            Arc::make_mut(&mut next.topics).follow_factor(topic, replicas, metadata)
+        } else {
+            return (next, Ok(()));
+        };
+        next.metadata = Arc::new(metadata.clone());
         (next, verdict)
     }
 

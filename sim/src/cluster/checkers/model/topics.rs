@@ -86,6 +86,25 @@ impl Topics {
         )
     }
 
+    /// Returns the topic whose version has changed without a command, with its replication factor.
+    pub(super) fn factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
+        let mut topics = metadata.topics();
+        let (id, found) =
+            topics.find(|(id, it)| self.get(*id).is_some_and(|own| own.version != it.version))?;
+        Some((id, found.spec.replicas))
+    }
+
+    /// Applies such a change, and checks that it is valid, and that nothing else has changed.
+    pub(super) fn follow_factor(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
+        let outcome =
+            self.0.get_mut(&id).and_then(|it| it.configure(TopicSpec { replicas, ..it.spec.clone() }));
+        let found = Topics::of(metadata);
+        if outcome == Some(Outcome::Changed) && metadata.feature_level() >= 7 && found == *self {
+            return Ok(());
+        }
+        broken(Rule::Model, format!("a change of a replication factor gives {found:?}, not {self:?}"))
+    }
+
     /// Checks that the reason of a refusal is true. If several are, the manual does not say which one is returned.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
     fn justifies(&self, command: &Command, refusal: &Refusal, metadata: &Metadata) -> bool {
@@ -170,8 +189,11 @@ fn is_valid_name(name: &str) -> bool {
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active = |node: &&NodeId| metadata.node(**node).is_some_and(|it| it.state == NodeState::Active);
     let fits = |nodes: &Vec<NodeId>| {
+        let known = BTreeSet::from_iter(nodes.iter().filter(|node| metadata.node(**node).is_some()));
+        let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
-            && BTreeSet::from_iter(nodes.iter().filter(is_active)).len() == nodes.len()
+            && known.len() == nodes.len()
+            && nodes.iter().filter(is_active).count() >= needed
     };
     !assignments.is_empty() && assignments.iter().all(fits)
 }

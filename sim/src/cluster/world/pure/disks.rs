@@ -207,14 +207,12 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Checks the disk of a node that has started without room, now and at intervals, as a driver of `Node` must.
+    /// Checks at intervals whether a node lacks room, and whether its disk has some again, as a driver of `Node` must.
     pub(super) fn check_room(&mut self, node: u64, process: u64) {
-        if !self.host(node).node().is_some_and(Node::accepts_only_deletions) {
-            return;
-        }
-        let input = self.find_room(node);
         self.queue.push(self.now + ROOM_INTERVAL, Event::Room { node, process });
-        if let Some(input) = input {
+        if self.host(node).node().is_some_and(Node::accepts_only_deletions)
+            && let Some(input) = self.find_room(node)
+        {
             self.deliver(node, input);
         }
     }

@@ -49,6 +49,9 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::CreateTopic { spec, assignments } => {
             create_topic(caller, manager, spec, assignments.len()).await?
         }
+        Command::ConfigureTopic { topic, .. } if !actor.has_procedure() && actor.one_in(2) => {
+            change_factor(actor, manager, topic).await?;
+        }
         Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
             configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
         }
@@ -209,6 +212,36 @@ async fn configure(
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
                 changes.min_in_sync > Some(topic.spec.replicas)
+            }
+            Err(_) => false,
+        })
+    });
+    Some(())
+}
+
+async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
+    let name = name_of(manager, id)?;
+    let replicas = actor.pick(1..=u16::try_from(REPLICAS_MAX).ok()?)?;
+    let version = manager.with_metadata(|it| it.topic(id).map(|it| it.version))?;
+    let meanwhile = actor.meanwhile();
+    let changed = served(actor, manager.set_replication_factor(&name, replicas)).await?;
+    actor.claim(meanwhile, changed, move |changed, state| {
+        let Some((found, topic)) = state.topics.named(&name) else {
+            return Some(changed.as_ref().is_err_and(is_topic_unknown));
+        };
+        Some(match changed {
+            Ok(()) => topic.spec.replicas == replicas,
+            Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
+                topic.version == *current && (id, version) != (found, *current)
+            }
+            Err(PartitionError::Refused(Refusal::FactorBelowMinInSync { .. })) => {
+                replicas < topic.spec.min_in_sync
+            }
+            Err(PartitionError::Refused(Refusal::FeatureLevelTooLow { .. })) => {
+                state.metadata.feature_level() < 7
+            }
+            Err(PartitionError::Assign(_)) => {
+                state.metadata.nodes().filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
             }
             Err(_) => false,
         })

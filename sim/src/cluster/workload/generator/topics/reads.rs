@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rivven_cluster::client::{ConsumeFailure, MetadataEvent, PartitionError, RouteBy, StartAt};
 use rivven_cluster::id::{LogIndex, PartitionId};
+use rivven_cluster::partition::controller::{Move, MoveProgress};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::partition::planner::PlanNode;
 use rivven_cluster::primitives::to_usize;
@@ -20,6 +21,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
     let Caller { actor, client, .. } = &*caller;
     let copied = When::Since(caller.seen);
     match actor.below(8) {
+        0 if actor.one_in(2) => list_moves(actor, manager).await?,
         0 | 1 => follow(actor, client).await?,
         2 => route(actor, manager, copied)?,
         3 => inspect_copy(actor, manager, copied)?,
@@ -49,6 +51,22 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
             });
         }
     }
+    Some(())
+}
+
+/// Checks that the list has exactly the reassignments of one state as copying or blocked.
+async fn list_moves(actor: &Actor, manager: &PartitionManager) -> Made {
+    let list = actor.call(manager.moves()).await.ok()?;
+    actor.claim(When::EARLIER, list, |list, state| {
+        let is_running = |listed: &Move| {
+            let moves = state.metadata.partition(listed.partition).and_then(|it| it.reassignment.as_deref());
+            moves.is_some_and(|it| it.original == listed.from && it.target == listed.to)
+        };
+        let running = state.metadata.all_partitions().filter(|(_, it)| it.reassignment.is_some()).count();
+        let mut copying = list.moves.iter().filter(|it| matches!(it.progress, MoveProgress::Copying { .. }));
+        let listed = list.moves.iter().filter(|it| is_running(it)).count();
+        Some(copying.all(is_running) && (listed == running || list.omitted > 0))
+    });
     Some(())
 }
 

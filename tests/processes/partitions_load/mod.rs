@@ -1,6 +1,8 @@
 //! Acknowledged records survive while nodes join, are drained, are killed or run out of disk space: real processes,
 //! real signals.
 
+mod nine_nodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 #[cfg(target_os = "linux")]
 use std::process::{Command, Stdio};
@@ -33,6 +35,8 @@ const PARTITIONING: &str = "  partitioning: {fence_delay_ms: 2000, silence_max_m
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 64;
 const PRODUCERS: u64 = 4;
+/// Pause after each batch of a producer that keeps the nodes busy.
+const BUSY: Duration = Duration::from_millis(5);
 
 /// Result of each write, by the value of the record.
 #[derive(Default)]
@@ -69,11 +73,12 @@ fn has_somebody(metadata: &Metadata, partition: &Partition) -> bool {
     partition.in_sync.iter().chain(&partition.eligible).any(is_active)
 }
 
-/// Writes to all partitions in turn, in small batches, until `stop` is set.
+/// Writes to all partitions in turn, in small batches with a `pause` after each, until `stop` is set.
 async fn produce(
     number: u64,
     producer: Arc<Producer>,
     fates: Arc<Mutex<Fates>>,
+    pause: Duration,
     stop: watch::Receiver<bool>,
 ) {
     let mut sent = 0_u64;
@@ -101,7 +106,7 @@ async fn produce(
         while let Some(ended) = batch.join_next().await {
             ended.expect("no producer panics");
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -187,7 +192,7 @@ struct Load {
 
 impl Load {
     /// Creates the topic, and starts the producers.
-    fn begin(nodes: &Nodes) -> Load {
+    fn begin(nodes: &Nodes, pause: Duration) -> Load {
         let runtime = Runtime::new().expect("threads");
         let manager = runtime.block_on(open(nodes));
         runtime.block_on(manager.wait_for_nodes(3));
@@ -198,7 +203,7 @@ impl Load {
         let producer = Arc::new(Producer::new(manager.clone(), TOPIC, ProducerSettings::default()));
         let mut producers = JoinSet::new();
         for number in 0..PRODUCERS {
-            let work = produce(number, producer.clone(), fates.clone(), stopped.clone());
+            let work = produce(number, producer.clone(), fates.clone(), pause, stopped.clone());
             producers.spawn_on(work, runtime.handle());
         }
         let gaps = Arc::new(Mutex::new(Gaps::default()));
@@ -245,7 +250,7 @@ impl Load {
 #[test]
 fn producers_lose_nothing_while_nodes_join_drain_and_crash() {
     let mut nodes = Nodes::start(PARTITIONING);
-    let load = Load::begin(&nodes);
+    let load = Load::begin(&nodes, BUSY);
 
     // A fourth node joins, and takes its share of the partitions.
     nodes.run_with_peers(4, &[2]);
@@ -300,7 +305,7 @@ fn node_with_a_full_disk_reports_it_and_stops_without_data_loss() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.kill(3);
     run_on_a_small_disk(&mut nodes, 3);
-    let load = Load::begin(&nodes);
+    let load = Load::begin(&nodes, BUSY);
     let mut full = nodes.processes.remove(&3).expect("it runs");
     let limit = ["--pid", &full.id().to_string(), "--fsize=65536"];
     let limited = Command::new("prlimit").args(limit).status().expect("util-linux is there");

@@ -1,0 +1,63 @@
+//! (Ours) After the faults end, each partition reaches its replication factor and its best spread, if the disks allow it.
+//!
+//! The spread is judged by trying every exchange of one replica, independently of the code that it checks.
+
+use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition};
+
+/// Describes a partition that a move could bring closer to its topic. `has_room` says whether it fits on a node.
+///
+/// Only partitions whose replicas are all in sync count, because no other move can complete.
+pub(crate) fn misplacement(
+    metadata: &Metadata,
+    has_room: &dyn Fn(PartitionId, NodeId) -> bool,
+) -> Option<String> {
+    metadata.all_partitions().find_map(|(id, record)| {
+        let spec = &metadata.topic(id.topic)?.spec;
+        let is_settled = |node: &NodeId| record.in_sync.contains(node) && takes_replicas(metadata, *node);
+        if record.reassignment.is_some() || !record.replicas.iter().all(is_settled) {
+            return None;
+        }
+        let free: Vec<NodeId> = free_nodes(metadata, record).filter(|node| has_room(id, *node)).collect();
+        let count = record.replicas.len();
+        let factor = usize::from(spec.replicas);
+        let what = if count > factor {
+            "has too many replicas"
+        } else if count < factor && !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync) {
+            "lacks a replica"
+        } else if count == factor && free.iter().any(|node| improves_spread(metadata, record, *node)) {
+            "could span more racks"
+        } else {
+            return None;
+        };
+        Some(format!("partition {id} {what}, and nodes {free:?} have room: {record:?}"))
+    })
+}
+
+/// Checks whether a partition could span more racks, whatever the room of the nodes.
+pub(super) fn is_crowded(metadata: &Metadata, record: &Partition) -> bool {
+    free_nodes(metadata, record).any(|node| improves_spread(metadata, record, node))
+}
+
+fn free_nodes(metadata: &Metadata, record: &Partition) -> impl Iterator<Item = NodeId> {
+    let nodes = metadata.nodes().map(|(node, _)| node);
+    nodes.filter(|node| takes_replicas(metadata, *node) && !record.replicas.contains(node))
+}
+
+fn takes_replicas(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
+}
+
+/// Checks whether fewer pairs of replicas share a rack if `node` takes the place of one of them.
+fn improves_spread(metadata: &Metadata, record: &Partition, node: NodeId) -> bool {
+    let pairs = |replicas: &[NodeId]| {
+        let racks: Vec<&String> =
+            replicas.iter().filter_map(|node| metadata.node(*node)?.rack.as_ref()).collect();
+        racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count() - 1).sum::<usize>()
+    };
+    (0..record.replicas.len()).any(|place| {
+        let mut exchanged = record.replicas.clone();
+        exchanged[place] = node;
+        pairs(&exchanged) < pairs(&record.replicas)
+    })
+}

@@ -1,0 +1,207 @@
+//! The nodes, their disks and their network. A message is lost only if its recipient is down, or its link is cut.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use rivven_cluster::KeyValue;
+use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _};
+use rivven_cluster::id::{NodeId, RequestId};
+use rivven_cluster::node::{
+    Caller, Config, Event, Lane, NodeInput, NodeMachine, NodeOutput, Partitioning, Peer, Reply, Request,
+    StoreTask,
+};
+use rivven_cluster::partition::controller::Settings;
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::sorted_map::SortedMap;
+
+use super::rules::Rules;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::world::identities::node_id;
+use crate::components::driver::{Driver, Processes, Work, address, link_to};
+use crate::kit::runtime::choice::pick;
+
+pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
+/// Size of a disk that no run fills.
+const LARGE_SEGMENTS: u64 = 1000;
+/// Time that a message, a task of a store or a job takes.
+const TICK: Duration = Duration::from_millis(5);
+const BEAT: Duration = Duration::from_millis(200);
+/// Time after which a fenced node is evacuated.
+pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
+
+pub(super) struct Host {
+    pub(super) rack: Option<String>,
+    pub(super) capacity: u64,
+    folder: SimFolder,
+    store: Option<SegmentStorage<SimFolder>>,
+}
+
+pub(super) struct Cluster {
+    pub(super) draws: Stream,
+    pub(super) hosts: SortedMap<NodeId, Host>,
+    pub(super) processes: Processes<NodeId, KeyValue>,
+    /// Pairs of nodes between which no records pass.
+    pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
+    pub(super) rules: Rules,
+    replies: SortedMap<RequestId, Reply>,
+    narrates: bool,
+}
+
+impl Cluster {
+    pub(super) fn new(mut draws: Stream, narrates: bool) -> Cluster {
+        let racks = *pick(&mut draws, &[0, 2, 3, 3]);
+        let mut hosts = SortedMap::new();
+        for number in 1..=draws.between(3, 7) {
+            let segments =
+                if number == 1 { LARGE_SEGMENTS } else { *pick(&mut draws, &[9, 12, 20, LARGE_SEGMENTS]) };
+            let capacity = segments * SEGMENT_BYTES;
+            let folder = SimFolder::default();
+            folder.limit(Some(capacity));
+            let rack = number.checked_rem(racks).map(|rack| format!("rack{rack}"));
+            if narrates {
+                println!("node {number} is in {rack:?}, and has room for {segments} segments");
+            }
+            hosts.insert(node_id(number), Host { rack, capacity, folder, store: None });
+        }
+        Cluster {
+            draws,
+            hosts,
+            processes: Processes::new(),
+            cuts: BTreeSet::new(),
+            rules: Rules::default(),
+            replies: SortedMap::new(),
+            narrates,
+        }
+    }
+
+    pub(super) fn narrate(&self, text: fmt::Arguments<'_>) {
+        if self.narrates {
+            println!("{} {text}", self.processes.now);
+        }
+    }
+
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        self.hosts.keys().copied().collect()
+    }
+
+    /// Returns the newest metadata of any node.
+    pub(super) fn metadata(&self) -> &Metadata {
+        &self.rules.metadata
+    }
+
+    /// Starts a node, unless it runs.
+    pub(super) fn start(&mut self, node: NodeId) {
+        if self.processes.running.contains_key(&node) {
+            return;
+        }
+        self.narrate(format_args!("node {node} starts"));
+        let config = self.config(node);
+        let host = self.hosts.get_mut(&node).expect("each node has a host");
+        let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
+        let store =
+            SegmentStorage::resume_sized(host.folder.attach(), &owner, node.value(), SEGMENT_BYTES, |_| {});
+        let durable = host.store.insert(store.expect("a sound disk")).recover().expect("a sound disk");
+        let seed = Seed::new(self.draws.draw());
+        let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
+        self.processes.start(node, machine.expect("a valid configuration"));
+        for peer in self.nodes().into_iter().filter(|peer| *peer != node) {
+            self.processes.schedule(node, Duration::ZERO, Work::Input(link_to(peer)));
+            self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
+        }
+        self.drain(node);
+    }
+
+    pub(super) fn stop(&mut self, node: NodeId) {
+        self.narrate(format_args!("node {node} stops"));
+        self.processes.running.remove(&node);
+        self.hosts.get_mut(&node).expect("each node has a host").store = None;
+    }
+
+    /// Sends a request of an operator, and returns its reply if one comes in time.
+    pub(super) fn call(&mut self, node: NodeId, request: Request) -> Option<Reply> {
+        self.processes.running.get(&node)?;
+        let input = self.processes.request(node, Caller::Operator, request);
+        let id = self.processes.last_request;
+        self.give(node, input);
+        self.reaches(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));
+        self.replies.remove(&id)
+    }
+
+    fn config(&self, node: NodeId) -> Config {
+        let peers = self.nodes().into_iter().filter(|peer| *peer != node).map(address).collect();
+        let mut config = Config::new(node, address(node), peers);
+        config.limits.founding_delay = Duration::ZERO;
+        config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
+        let settings = Settings {
+            beat_interval: BEAT,
+            fence_delay: BEAT * 3,
+            silence_max: BEAT * 6,
+            unfence_hold: BEAT,
+            unfence_hold_max: BEAT * 5,
+            replace_after: REPLACE_AFTER,
+            plan_patience: BEAT * 15,
+            ..Settings::default()
+        };
+        let mut partitioning =
+            Partitioning { rack: self.hosts[&node].rack.clone(), settings, ..Partitioning::default() };
+        partitioning.replicas.replica.lag_max = Duration::from_secs(1);
+        partitioning.replicas.tail_bytes = 0;
+        partitioning.replicas.answer_bytes = 4096;
+        config.partitioning = Some(partitioning);
+        config
+    }
+
+    fn recipient(&self, to: &Peer) -> Option<NodeId> {
+        self.hosts.keys().copied().find(|node| match to {
+            Peer::Node(id) => id == node,
+            Peer::Address(name) => *name == address(*node),
+        })
+    }
+}
+
+impl Driver for Cluster {
+    type Host = NodeId;
+    type Machine = KeyValue;
+
+    fn processes(&mut self) -> &mut Processes<NodeId, KeyValue> {
+        &mut self.processes
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
+    fn carry_out(&mut self, node: NodeId, output: NodeOutput) {
+        match output {
+            NodeOutput::Send { to, message } => {
+                let is_cut = |to| message.lane() == Lane::Records && self.cuts.contains(&(node, to));
+                if let Some(to) = self.recipient(&to).filter(|to| !is_cut(*to)) {
+                    self.processes.schedule(to, TICK, Work::Input(NodeInput::message(node, message)));
+                }
+            }
+            NodeOutput::Store(task) => self.processes.schedule(node, TICK, Work::Task(task)),
+            NodeOutput::Job(job) => self.processes.schedule(node, TICK, Work::Job(job)),
+            NodeOutput::Reply { id, reply } => _ = self.replies.insert(id, reply.into()),
+            NodeOutput::Event(Event::Metadata { at, .. }) => {
+                for change in self.rules.follow(at, self.processes.node(node).metadata()) {
+                    self.narrate(format_args!("{change}"));
+                }
+            }
+            NodeOutput::Stop(result) => panic!("node {node} has halted: {result:?}"),
+            _ => {}
+        }
+    }
+
+    fn run_task(&mut self, node: NodeId, task: StoreTask) -> NodeInput {
+        let host = self.hosts.get_mut(&node).expect("each node has a host");
+        let input = task.run(host.store.as_mut().expect("a process has a store"));
+        host.folder.settle();
+        input
+    }
+
+    fn end_turn(&mut self, node: NodeId, _: u32) {
+        let is_full = self.processes.node(node).accepts_only_deletions();
+        if self.rules.note_disk(node, is_full) {
+            self.narrate(format_args!("node {node} is full: {is_full}"));
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Simulates a cluster whose nodes are in racks, and have real segment logs on disks of different sizes.
+//!
+//! ```text
+//!   operator: records, outages of racks, drains, replication factors ─► cluster ─► rules
+//! ```
+//!
+//! - *After the faults end, each partition reaches its factor and its best spread, if the disks allow it, and then nothing moves.*
+//! - No node halts, however many records are produced.
+//! - A move fills no disk, and blocks no write.
+//! - Every replica in the ISR has all acknowledged records.
+
+mod cluster;
+mod marks;
+mod operator;
+mod rules;
+
+use rivven_cluster::rng::Seed;
+
+use self::cluster::Cluster;
+use self::marks::Mark;
+use super::Outcome;
+use crate::kit::runtime::panics::caught;
+
+/// Runs one seed, and prints what happens if asked to.
+#[must_use]
+pub fn play(seed: u64, narrates: bool) -> Outcome {
+    let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), narrates);
+    let result = caught(|| operator::operate(&mut cluster));
+    Outcome { trace: 0, marks: cluster.rules.marks.including(Mark::ALL), violation: result.err() }
+}

@@ -1,0 +1,282 @@
+//! Draws what happens to the cluster, and then checks that it settles.
+
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PartitionId, TopicId};
+use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::partition::metadata::{
+    Command, FEATURE_LEVEL, NodeState, Partition, Recovery, TopicSpec,
+};
+use rivven_cluster::partition::planning;
+use rivven_cluster::partition::records::{self, Record};
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::session::Proposal;
+
+use super::cluster::{Cluster, REPLACE_AFTER, SEGMENT_BYTES};
+use super::marks::Mark;
+use crate::cluster::checkers::placement::misplacement;
+use crate::cluster::workload::admin;
+use crate::components::driver::Driver as _;
+use crate::kit::runtime::choice::{below, pick};
+
+const STEPS: u32 = 8;
+/// Time within which the cluster must settle after the faults, and for which nothing may move then.
+const SETTLES_WITHIN: Duration = Duration::from_secs(90);
+const RESTS_FOR: Duration = Duration::from_secs(10);
+/// Time after which the controller knows of a record, and a node of the room that it has taken.
+const KNOWN_AFTER: Duration = Duration::from_millis(2500);
+/// Number of segments that a disk needs besides its records: the reserve, the current and the next one, deleted data and Raft.
+const OVERHEAD_SEGMENTS: u64 = 10;
+
+pub(super) fn operate(cluster: &mut Cluster) {
+    start_all(cluster);
+    let is_formed = |cluster: &mut Cluster| {
+        are_all_active(cluster) && cluster.metadata().feature_level() == FEATURE_LEVEL
+    };
+    assert!(cluster.reaches(SETTLES_WITHIN, is_formed), "the cluster has not formed");
+    create_topic(cluster);
+    for _ in 0..STEPS {
+        let node = draw_node(cluster);
+        match cluster.draws.below(12) {
+            0 => create_topic(cluster),
+            1 => imitate_restore(cluster),
+            2 | 3 => produce(cluster),
+            4 => stop_rack(cluster, node),
+            5 => cluster.stop(node),
+            6 | 7 => start_all(cluster),
+            8 => change_factor(cluster),
+            9 => drain(cluster, node),
+            10 => {
+                let other = draw_node(cluster);
+                cluster.narrate(format_args!("no records pass from node {other} to node {node}"));
+                cluster.cuts.insert((other, node));
+            }
+            _ => rebalance_or_delete(cluster),
+        }
+        let pause = *pick(&mut cluster.draws, &[Duration::ZERO, Duration::from_secs(1), REPLACE_AFTER * 2]);
+        cluster.pass(pause);
+    }
+    settle(cluster);
+}
+
+fn start_all(cluster: &mut Cluster) {
+    for node in cluster.nodes() {
+        cluster.start(node);
+    }
+}
+
+fn stop_rack(cluster: &mut Cluster, member: NodeId) {
+    let rack = cluster.hosts[&member].rack.clone();
+    for node in cluster.nodes() {
+        if node == member || (rack.is_some() && cluster.hosts[&node].rack == rack) {
+            cluster.stop(node);
+        }
+    }
+}
+
+fn draw_node(cluster: &mut Cluster) -> NodeId {
+    let nodes = cluster.nodes();
+    *pick(&mut cluster.draws, &nodes)
+}
+
+fn draw_topic(cluster: &mut Cluster) -> Option<TopicId> {
+    let topics: Vec<TopicId> = cluster.metadata().topics().map(|(id, _)| id).collect();
+    topics.get(below(&mut cluster.draws, topics.len().max(1))).copied()
+}
+
+/// Sends a request to the leader, if there is one.
+fn ask_leader(cluster: &mut Cluster, request: Request) {
+    if let Some(leader) = cluster.processes.leaders().pop() {
+        cluster.narrate(format_args!("{request:?}"));
+        cluster.call(leader, request);
+    }
+}
+
+fn propose(cluster: &mut Cluster, command: Command) {
+    ask_leader(cluster, Request::Propose(Proposal::Metadata(Box::new(command))));
+}
+
+fn spec(cluster: &Cluster, replicas: u16) -> TopicSpec {
+    let name = format!("topic{}", cluster.processes.last_request);
+    TopicSpec {
+        name,
+        replicas,
+        min_in_sync: replicas / 2 + 1,
+        recovery: Recovery::Manual,
+        retention: Retention::default(),
+    }
+}
+
+fn create_topic(cluster: &mut Cluster) {
+    let replicas = *pick(&mut cluster.draws, &[2, 3, 3, 3, 4, 5]);
+    let spec = spec(cluster, replicas);
+    if let Ok(assignments) = planning::assign(cluster.metadata(), &spec.name, (0, 4), replicas) {
+        propose(cluster, Command::CreateTopic { spec, assignments });
+    }
+}
+
+/// Gives a topic the state that it has after a restore: all its records are on one node, and it wants two copies in sync.
+fn imitate_restore(cluster: &mut Cluster) {
+    let spec = spec(cluster, 1);
+    let name = spec.name.clone();
+    let assignments = vec![vec![cluster.nodes()[0]]; 6];
+    propose(cluster, Command::CreateTopic { spec, assignments });
+    let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
+    fill(cluster, topic);
+    ask_leader(cluster, Request::set_replication_factor(topic, 1, 3));
+    let raise =
+        Command::ConfigureTopic { topic, version: 2, min_in_sync: Some(2), recovery: None, retention: None };
+    propose(cluster, raise);
+    write_to(cluster, PartitionId { topic, number: 0 }, 0);
+}
+
+fn change_factor(cluster: &mut Cluster) {
+    let Some(topic) = draw_topic(cluster) else { return };
+    let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
+    let replicas = *pick(&mut cluster.draws, &[1, 2, 3, 4, 5]);
+    ask_leader(cluster, Request::set_replication_factor(topic, version, replicas));
+}
+
+fn drain(cluster: &mut Cluster, node: NodeId) {
+    let record = cluster.metadata().node(node).expect("all nodes have registered");
+    let command = Command::SetDraining { node, seen: record.changed, is_draining: !record.is_draining };
+    propose(cluster, command);
+}
+
+fn rebalance_or_delete(cluster: &mut Cluster) {
+    let command = if cluster.draws.chance(1, 2) {
+        admin::plan(cluster.metadata())
+    } else {
+        draw_topic(cluster).map(|topic| Command::DeleteTopic { topic })
+    };
+    if let Some(command) = command {
+        propose(cluster, command);
+    }
+}
+
+fn produce(cluster: &mut Cluster) {
+    if let Some(topic) = draw_topic(cluster) {
+        fill(cluster, topic);
+    }
+}
+
+/// Writes about one or two segments to each partition of a topic, as far as they accept records.
+fn fill(cluster: &mut Cluster, topic: TopicId) {
+    let partitions = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
+    let bytes = cluster.draws.between(2000, 8000);
+    cluster.narrate(format_args!("topic {topic} gets records of {bytes} bytes"));
+    for number in (0..).take(partitions) {
+        for _ in 0..16 {
+            if !write_to(cluster, PartitionId { topic, number }, bytes) {
+                break;
+            }
+        }
+    }
+    cluster.pass(KNOWN_AFTER);
+    cluster.rules.is_quiet = true;
+}
+
+/// Produces one record. Returns whether it was acknowledged.
+fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
+    let Some(leader) = cluster.metadata().partition(partition).and_then(|record| record.leader) else {
+        return false;
+    };
+    let Some(process) = cluster.processes.running.get(&leader) else { return false };
+    let view = process
+        .machine
+        .replicas()
+        .and_then(|all| all.replica(partition))
+        .map(|it| it.view().partition.clone());
+    let records = records::encode(&[Record { key: None, value: vec![7; to_usize(bytes)].into() }]);
+    if bytes > 0 {
+        cluster.rules.note_records(partition, to_u64(records.len()));
+    }
+    let produce =
+        Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
+    let reply = cluster
+        .call(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
+    if let Some(Reply::Told(Ok(Answer::Produced { first: Some(first) }))) = reply {
+        cluster.rules.acknowledged.insert(partition, first.next());
+        return true;
+    }
+    let lacks_replicas =
+        matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
+    assert!(
+        !(lacks_replicas && view.as_ref().is_some_and(has_lost_nothing)),
+        "a move blocks the writes to {partition}"
+    );
+    false
+}
+
+/// Checks that no replica has left the ISR, apart from those that a move has yet to complete.
+fn has_lost_nothing(record: &Partition) -> bool {
+    let original = record.reassignment.as_ref().map_or(&record.replicas, |moves| &moves.original);
+    record.eligible.is_empty() && original.iter().all(|node| record.in_sync.contains(node))
+}
+
+/// Ends all faults. The cluster must reach its goal, and then stay as it is.
+fn settle(cluster: &mut Cluster) {
+    cluster.narrate(format_args!("the faults end"));
+    cluster.cuts.clear();
+    start_all(cluster);
+    let deadline = cluster.processes.now + SETTLES_WITHIN;
+    let mut rests_since = cluster.processes.now;
+    while cluster.processes.now < rests_since + RESTS_FOR {
+        let moves = cluster.rules.moves;
+        cluster.pass(Duration::from_secs(1));
+        let moved = (cluster.rules.moves != moves).then(|| "replicas keep moving".to_owned());
+        if let Some(what) = unsettled(cluster).or(moved) {
+            assert!(cluster.processes.now < deadline, "the cluster has not settled: {what}");
+            rests_since = cluster.processes.now;
+        }
+    }
+    let is_short = misplacement(cluster.metadata(), &|_, _| true).is_some();
+    cluster.rules.marks.add(Mark::LeftShort, is_short.into());
+    check_records(cluster);
+}
+
+fn are_all_active(cluster: &Cluster) -> bool {
+    let is_active =
+        |node| cluster.metadata().node(node).is_some_and(|record| record.state == NodeState::Active);
+    cluster.nodes().into_iter().all(is_active)
+}
+
+/// Describes what the cluster has yet to do.
+fn unsettled(cluster: &Cluster) -> Option<String> {
+    let metadata = cluster.metadata();
+    if !are_all_active(cluster) || metadata.plan().is_some() {
+        return Some(format!("a node is not active, or there is a plan: {:?}", metadata.plan()));
+    }
+    for (id, record) in metadata.all_partitions() {
+        let lagging: Vec<&NodeId> =
+            record.replicas.iter().filter(|node| !record.in_sync.contains(node)).collect();
+        let waits_for_room = lagging.iter().any(|node| cluster.rules.full.contains(node));
+        if !waits_for_room && (!lagging.is_empty() || record.reassignment.is_some()) {
+            return Some(format!("partition {id} is not in sync, or still moves: {record:?}"));
+        }
+    }
+    misplacement(metadata, &|id, node| has_room(cluster, id, node))
+}
+
+/// Checks that a partition clearly fits on a node, beside the records that it has.
+fn has_room(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
+    let size = |id| cluster.rules.sizes.get(&id).copied().unwrap_or(0);
+    let records = size(id) + cluster.metadata().partitions_of(node).map(size).sum::<u64>();
+    let needed = records + records / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;
+    needed <= cluster.hosts[&node].capacity
+}
+
+fn check_records(cluster: &Cluster) {
+    for (id, end) in &cluster.rules.acknowledged {
+        for node in cluster.metadata().partition(*id).iter().flat_map(|record| &record.in_sync) {
+            let replica = cluster.processes.node(*node).replicas().and_then(|all| all.replica(*id));
+            assert!(
+                replica.is_some_and(|it| it.log().end >= *end),
+                "node {node} lacks records of partition {id}"
+            );
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Follows the metadata, the disks and the records, and checks the rules that hold at all times.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
+use rivven_cluster::partition::metadata::{Metadata, Partition};
+use rivven_cluster::sorted_map::SortedMap;
+
+use super::marks::Mark;
+use crate::components::Counts;
+
+#[derive(Default)]
+pub(super) struct Rules {
+    pub(super) marks: Counts,
+    /// The newest metadata of any node, and the index of its last change.
+    pub(super) metadata: Metadata,
+    changed_at: LogIndex,
+    /// Number of changes of any partition's replicas.
+    pub(super) moves: u64,
+    /// Bytes that were sent to each partition.
+    pub(super) sizes: SortedMap<PartitionId, u64>,
+    /// End of the acknowledged records of each partition.
+    pub(super) acknowledged: SortedMap<PartitionId, Offset>,
+    pub(super) full: BTreeSet<NodeId>,
+    /// Nodes whose disks only moves have filled lately: they were in sync when one began, and no record was produced since.
+    only_moves: BTreeSet<NodeId>,
+    /// Whether the last record is so old that the controller knows of it.
+    pub(super) is_quiet: bool,
+}
+
+impl Rules {
+    /// Takes the metadata of a node if it is the newest. Returns a description of each change of replicas.
+    pub(super) fn follow(&mut self, at: LogIndex, metadata: &Metadata) -> Vec<String> {
+        if at <= self.changed_at {
+            return Vec::new();
+        }
+        self.changed_at = at;
+        let earlier = core::mem::replace(&mut self.metadata, metadata.clone());
+        let mut changes = Vec::new();
+        for (id, after) in metadata.all_partitions() {
+            let Some(before) = earlier.partition(id) else {
+                self.marks
+                    .add(Mark::CreatedDuringRestart, (after.in_sync.len() < after.replicas.len()).into());
+                continue;
+            };
+            if before.replicas != after.replicas || before.reassignment != after.reassignment {
+                self.note_move(before, after);
+                changes.push(format!("partition {id} is on {:?}, {:?}", after.replicas, after.reassignment));
+            }
+        }
+        changes
+    }
+
+    fn note_move(&mut self, before: &Partition, after: &Partition) {
+        self.moves += 1;
+        let original = before.reassignment.as_ref().map_or(&before.replicas, |moves| &moves.original);
+        if after.reassignment.is_none() {
+            let racks = |replicas: &[NodeId]| {
+                let racks = replicas.iter().filter_map(|node| self.metadata.node(*node)?.rack.as_ref());
+                racks.collect::<BTreeSet<_>>().len()
+            };
+            let is_respread =
+                after.replicas.len() == original.len() && racks(&after.replicas) > racks(original);
+            self.marks.add(Mark::Respread, is_respread.into());
+            self.marks.add(Mark::Grown, (after.replicas.len() > original.len()).into());
+            self.marks.add(Mark::Shrunk, (after.replicas.len() < original.len()).into());
+            self.marks
+                .add(Mark::Canceled, (before.reassignment.is_some() && after.replicas == *original).into());
+        }
+        for node in after.adding().filter(|node| !before.replicas.contains(node)) {
+            let lags = |id| {
+                self.metadata
+                    .partition(id)
+                    .is_some_and(|it| !it.in_sync.contains(&node) && it.adding().all(|added| added != node))
+            };
+            if self.is_quiet && !self.metadata.partitions_of(node).any(lags) {
+                self.only_moves.insert(node);
+            }
+        }
+    }
+
+    /// Notes a batch that is being produced.
+    pub(super) fn note_records(&mut self, id: PartitionId, bytes: u64) {
+        *self.sizes.entry(id).or_default() += bytes;
+        self.is_quiet = false;
+        self.only_moves.clear();
+    }
+
+    /// Notes whether a disk is full, which no move may cause. Returns whether that has changed.
+    pub(super) fn note_disk(&mut self, node: NodeId, is_full: bool) -> bool {
+        let has_changed = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
+        if has_changed {
+            assert!(
+                !(is_full && self.only_moves.contains(&node)),
+                "a move has filled the disk of node {node}"
+            );
+            self.marks.add(if is_full { Mark::Filled } else { Mark::RoomIsBack }, 1);
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,110 @@
+//! Connects the space of the disk to the replicas and the controller, and changes replication factors.
+
+use crate::application::access::{Access, Sender};
+use crate::base::id::{NodeId, PartitionId, RequestId};
+use crate::cluster_state::session::ControlEntry;
+use crate::node::protocol::message::PeerMessage;
+use crate::node::requests::permissions::check_records;
+use crate::node::upgrades::features::is_raising_first_level;
+use crate::node::{Core, Event, Rejection, Reply};
+use crate::partition::controller::DiskQuery;
+use crate::partition::metadata::{Delta, FactorChange};
+use crate::partition::replicas::io::PartitionRequestError;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::{self, Position};
+
+impl Core<'_> {
+    /// Returns the next task for the store. Only one runs at a time.
+    pub(in crate::node) fn take_upkeep(&mut self) -> Option<Upkeep> {
+        let state = &mut self.state;
+        let replicas = state.replica_host.replicas.as_deref();
+        if state.space.is_measuring() || state.repair.is_running() {
+            return None;
+        }
+        let with_room = if state.replica_host.waits_for_room() { None } else { replicas };
+        let measurement = with_room.and_then(|replicas| state.space.take_task(replicas));
+        measurement.or_else(|| state.repair.take_task(replicas))
+    }
+
+    /// Store -> replicas, snapshots and controller: passes on a measurement of the space.
+    pub(super) fn handle_measured(&mut self, result: &UpkeepResult) {
+        let Core { cx, state, .. } = self;
+        let space = if let UpkeepResult::Measured(space) = result { Some(*space) } else { None };
+        let limit = state.space.handle_result(space);
+        if let Some(replicas) = &mut state.replica_host.replicas {
+            replicas.limit_total(limit);
+        }
+        if let Some(shortage) = space.and_then(|space| space.shortage) {
+            state.replica_host.handle_full(shortage.missing_bytes);
+            state.snapshots.handle_full(cx, shortage.room_for_entries);
+            state.leadership.review_soon(cx);
+            self.consider_snapshot();
+        }
+        self.report_disk();
+    }
+
+    /// Controller -> nodes: sends the queries of the last review.
+    pub(in crate::node) fn send_disk_queries(&mut self) {
+        for (node, query) in self.state.control.take_disk_queries() {
+            if node == self.cx.config.id {
+                self.handle_disk_query(node, query);
+            } else if self.cx.can_send() {
+                self.cx.send_to(node, PeerMessage::DiskQuery(query));
+            }
+        }
+    }
+
+    pub(super) fn handle_disk_query(&mut self, from: NodeId, query: DiskQuery) {
+        if self.cx.leader() == Some(from) {
+            self.state.space.handle_query(from, query);
+            self.report_disk();
+        }
+    }
+
+    /// Space, replicas and repair -> controller: responds to its query, unless that waits for a measurement.
+    fn report_disk(&mut self) {
+        let Core { cx, state, .. } = self;
+        let Some(replicas) = &state.replica_host.replicas else { return };
+        let is_full = state.replica_host.waits_for_room();
+        let Some((to, report)) = state.space.take_report(replicas, &state.repair, is_full) else { return };
+        if to == cx.config.id {
+            state.control.handle_disk_report(cx, to, report);
+        } else if cx.can_send() {
+            cx.send_to(to, PeerMessage::DiskReport(report));
+        }
+    }
+
+    /// Appends a change of a replication factor. The reply follows when it is applied.
+    pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
+        let Core { cx, state, .. } = self;
+        let Some(standing) = cx.standing().filter(|standing| standing.leader == Some(cx.config.id)) else {
+            return cx.refuse_request(id, cx.not_leader());
+        };
+        let is_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        if is_behind
+            || state.leaving.is_closed()
+            || state.proposals.under_way() >= cx.config.limits.proposals_max
+        {
+            return cx.refuse_request(id, Rejection::Busy);
+        }
+        let partition = PartitionId { topic: change.topic, number: 0 };
+        if let Err(PartitionRequestError::Denied(reason)) =
+            check_records(cx, sender, Access::Write, partition)
+        {
+            return cx.refuse_request(id, Rejection::Denied(reason));
+        }
+        if let Err(refusal) = cx.metadata().check_factor(change) {
+            let at = Position { index: cx.applied, term: standing.term };
+            return cx.reply(id, Reply::Ordered { at, answer: Box::new(Err(refusal)) });
+        }
+        let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
+        cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+    }
+
+    /// Reports that such a change was applied. Clients cannot replay it, so they fetch the metadata again.
+    pub(super) fn note_factor_change(&mut self, change: FactorChange) {
+        let Core { cx, state, .. } = self;
+        state.watchers.restart(cx);
+        cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
+    }
+}

@@ -1,0 +1,276 @@
+//! What the controller knows of the nodes' disks: their room, the sizes of partitions, and the progress of copies.
+//!
+//! While there are moves, it sends each active node a [`DiskQuery`] in every heartbeat interval. An idle cluster sends none.
+//!
+//! A partition fits on a node if a tenth of the node's capacity stays free after it and all other copies to that node. The
+//! room of a node is unlimited if its store does not measure it, or if it runs a release that does not respond.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::moves::{MoveObstacle, MoveProgress};
+use crate::base::id::{NodeId, Offset, PartitionId};
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::partition::metadata::{Metadata, Partition, RECONCILED};
+use crate::partition::upkeep::Capacity;
+
+/// Maximum number of partitions in each list of a query.
+pub(crate) const QUERIED_MAX: usize = 1024;
+/// Share of a node's capacity that moves leave free for new records, as a divisor.
+const HEADROOM_SHARE: u64 = 10;
+/// Number of heartbeat intervals after which the size of a waiting partition is asked for again, and is forgotten.
+const REFRESH_BEATS: u32 = 10;
+const EXPIRY_BEATS: u32 = 30;
+
+/// The controller's question to a node.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct DiskQuery {
+    /// Time on the controller's clock, which the report repeats.
+    pub(crate) asked_at: Instant,
+    /// Partitions that the node leads, and whose sizes are needed.
+    pub(crate) led: Vec<PartitionId>,
+    /// Partitions that are being copied to the node, with their sizes in bytes.
+    pub(crate) incoming: Vec<(PartitionId, u64)>,
+}
+
+/// The response to a [`DiskQuery`].
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct DiskReport {
+    pub(crate) asked_at: Instant,
+    /// `None` if the store does not measure it.
+    pub(crate) capacity: Option<Capacity>,
+    /// Bytes that the incoming partitions still need.
+    pub(crate) pending_bytes: u64,
+    pub(crate) logs: Vec<(PartitionId, LogReport)>,
+}
+
+/// The state of one log on a node.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct LogReport {
+    pub(crate) bytes: u64,
+    pub(crate) end: Offset,
+    pub(crate) is_damaged: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Disks {
+    /// Whether the caller delivers queries. Otherwise nothing is known, and everything fits.
+    pub(super) is_connected: bool,
+    /// Queries that the caller has not taken yet.
+    pub(super) queries: Vec<(NodeId, DiskQuery)>,
+    /// The nodes that were asked.
+    nodes: SortedMap<NodeId, Disk>,
+    /// The leader's log of each partition, with the time of the report.
+    sources: SortedMap<PartitionId, (LogReport, Instant)>,
+    /// The new replicas that are not in sync yet.
+    copies: SortedMap<(PartitionId, NodeId), Copy>,
+    /// Time until which no copy starts from one node to another, because the last one has failed.
+    pauses: SortedMap<(NodeId, NodeId), Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+struct Disk {
+    /// Reports that were asked for earlier lack the copies that have started since.
+    valid_from: Instant,
+    has_reported: bool,
+    capacity: Option<Capacity>,
+    /// Bytes that the copies to the node still need.
+    pending_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Copy {
+    log: LogReport,
+    advanced_at: Instant,
+}
+
+impl Disks {
+    pub(super) fn handle_report(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        report: DiskReport,
+        metadata: &Metadata,
+    ) {
+        let Some(disk) = self.nodes.get_mut(&node) else { return };
+        if (disk.valid_from..=now).contains(&report.asked_at) {
+            let DiskReport { asked_at, capacity, pending_bytes, .. } = report;
+            *disk = Disk { valid_from: asked_at, has_reported: true, capacity, pending_bytes };
+        }
+        for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
+            if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
+                self.sources.insert(id, (log, now));
+            } else if let Some(copy) = self.copies.get_mut(&(id, node))
+                && copy.log.end != log.end
+            {
+                *copy = Copy { log, advanced_at: now };
+            }
+        }
+    }
+
+    /// Follows the copies of these partitions. One that no node reports on counts as advancing while its nodes are active.
+    pub(super) fn track(&mut self, now: Instant, moving: &[(PartitionId, &Partition)], metadata: &Metadata) {
+        let before = core::mem::take(&mut self.copies);
+        for (id, partition) in moving {
+            for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
+                let new = Copy { log: LogReport::default(), advanced_at: now };
+                let is_trusted =
+                    self.is_silent(node, metadata) && partition.leader.is_some() && metadata.is_active(node);
+                let known = if is_trusted { None } else { before.get(&(*id, node)).copied() };
+                self.copies.insert((*id, node), known.unwrap_or(new));
+            }
+        }
+        self.pauses.retain(|_, until| now < *until);
+    }
+
+    /// Queues a query for each active node, about the copies and the partitions that wait to move.
+    pub(super) fn ask(
+        &mut self,
+        now: Instant,
+        waiting: &BTreeSet<PartitionId>,
+        metadata: &Metadata,
+        beat: Duration,
+    ) {
+        if !self.is_connected {
+            return;
+        }
+        self.sources.retain(|_, (_, at)| now < *at + beat.saturating_mul(EXPIRY_BEATS));
+        self.nodes.retain(|node, _| metadata.is_active(*node));
+        let mut queries = SortedMap::new();
+        for (node, _) in metadata.nodes().filter(|(node, _)| metadata.is_active(*node)) {
+            self.nodes.entry(node).or_default();
+            queries.insert(node, DiskQuery { asked_at: now, ..DiskQuery::default() });
+        }
+        for (id, node) in self.copies.keys() {
+            if let Some(query) = queries.get_mut(node) {
+                query.incoming.push((*id, self.size(*id)));
+            }
+        }
+        let is_old = |id: &&PartitionId| {
+            self.sources.get(*id).is_none_or(|(_, at)| *at + beat.saturating_mul(REFRESH_BEATS) <= now)
+        };
+        let copied: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
+        for id in copied.into_iter().chain(waiting.iter().filter(is_old)) {
+            let leader = metadata.partition(*id).and_then(|partition| partition.leader);
+            if let Some(query) = leader.and_then(|leader| queries.get_mut(&leader))
+                && query.led.len() < QUERIED_MAX
+            {
+                query.led.push(*id);
+            }
+        }
+        self.queries = queries.into_iter().collect();
+    }
+
+    /// Forgets the reports, which would be outdated when the next move begins.
+    pub(super) fn forget(&mut self) {
+        self.nodes.clear();
+        self.sources.clear();
+        self.copies.clear();
+    }
+
+    /// Returns whether the reports are there that a copy from `source` to `target` waits for.
+    pub(super) fn are_known(
+        &self,
+        id: PartitionId,
+        source: NodeId,
+        target: NodeId,
+        metadata: &Metadata,
+    ) -> bool {
+        let has_size = self.sources.contains_key(&id) || self.is_silent(source, metadata);
+        let has_room = self.nodes.get(&target).is_some_and(|disk| disk.has_reported);
+        has_size && (has_room || self.is_silent(target, metadata))
+    }
+
+    /// Returns what is known to be in the way of a copy from `source` to `target`.
+    pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
+        if self.is_damaged(id) {
+            Some(MoveObstacle::Damaged)
+        } else if self.room(target).is_some_and(|room| room <= self.size(id)) {
+            Some(MoveObstacle::NoRoom(target))
+        } else if self.pauses.contains_key(&(source, target)) {
+            Some(MoveObstacle::CopyFailed(target))
+        } else {
+            None
+        }
+    }
+
+    /// Counts a partition against the room of a node.
+    pub(super) fn reserve(&mut self, id: PartitionId, target: NodeId) {
+        let size = self.size(id);
+        if let Some(disk) = self.nodes.get_mut(&target) {
+            disk.pending_bytes = disk.pending_bytes.saturating_add(size);
+        }
+    }
+
+    /// Notes that a copy is being proposed. The next query has it.
+    pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, target: NodeId) {
+        self.reserve(id, target);
+        self.copies.insert((id, target), Copy { log: LogReport::default(), advanced_at: now });
+        if let Some(disk) = self.nodes.get_mut(&target) {
+            disk.valid_from = now;
+        }
+    }
+
+    /// Starts no copy from `source` to `target` before `until`.
+    pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant) {
+        self.pauses.insert((source, target), until);
+    }
+
+    /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
+    pub(super) fn copies_of(
+        &self,
+        id: PartitionId,
+        partition: &Partition,
+    ) -> impl Iterator<Item = (NodeId, Instant)> {
+        partition.adding().filter_map(move |node| Some((node, self.copies.get(&(id, node))?.advanced_at)))
+    }
+
+    pub(super) fn progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
+        let size = self.size(id);
+        let mut copied_bytes = 0_u64;
+        let mut total_bytes = 0_u64;
+        for node in partition.adding() {
+            let copied = self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(size));
+            copied_bytes =
+                copied_bytes.saturating_add(if partition.in_sync.contains(&node) { size } else { copied });
+            total_bytes = total_bytes.saturating_add(size);
+        }
+        MoveProgress::Copying { copied_bytes, total_bytes }
+    }
+
+    pub(super) fn is_damaged(&self, id: PartitionId) -> bool {
+        self.sources.get(&id).is_some_and(|(log, _)| log.is_damaged)
+    }
+
+    pub(super) fn is_full(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).and_then(|disk| disk.capacity).is_some_and(|capacity| capacity.free_bytes == 0)
+    }
+
+    /// Returns whether the copies to a node would fill its disk, or it is full.
+    pub(super) fn would_fill(&self, node: NodeId) -> bool {
+        let Some(Disk { capacity: Some(capacity), pending_bytes, .. }) = self.nodes.get(&node) else {
+            return false;
+        };
+        capacity.free_bytes <= *pending_bytes
+    }
+
+    fn room(&self, node: NodeId) -> Option<u64> {
+        let disk = self.nodes.get(&node)?;
+        let Capacity { free_bytes, used_bytes } = disk.capacity?;
+        let headroom = free_bytes.saturating_add(used_bytes) / HEADROOM_SHARE;
+        Some(free_bytes.saturating_sub(headroom).saturating_sub(disk.pending_bytes))
+    }
+
+    fn size(&self, id: PartitionId) -> u64 {
+        self.sources.get(&id).map_or(0, |(log, _)| log.bytes)
+    }
+
+    /// Returns whether no report is expected of a node. One that is pinned to an earlier level gets one interval to send one.
+    fn is_silent(&self, node: NodeId, metadata: &Metadata) -> bool {
+        let is_earlier = metadata.node(node).is_some_and(|record| record.features < RECONCILED);
+        !self.is_connected || (is_earlier && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
+    }
+}

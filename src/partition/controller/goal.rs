@@ -1,0 +1,69 @@
+//! Compares a partition with what its topic asks for.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::moves::MoveReason;
+use crate::base::id::{NodeId, PartitionId};
+use crate::partition::metadata::{Metadata, Partition};
+use crate::partition::spread::Racks;
+
+/// What the controller knows of the nodes beyond the metadata.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Goal {
+    /// Nodes that are being evacuated.
+    pub(super) given_up: BTreeSet<NodeId>,
+    /// Nodes whose replicas will not catch up soon: they have been fenced for longer than a move waits, or are full.
+    pub(super) stuck: BTreeSet<NodeId>,
+    /// Whether the operator has disabled all automatic moves but evacuations.
+    pub(super) only_evacuates: bool,
+}
+
+/// A goal, with the metadata that it is compared with.
+pub(super) struct Comparison<'a> {
+    pub(super) goal: &'a Goal,
+    pub(super) metadata: &'a Metadata,
+    racks: Racks<'a>,
+}
+
+impl Goal {
+    pub(super) fn compare<'a>(&'a self, metadata: &'a Metadata) -> Comparison<'a> {
+        Comparison { goal: self, metadata, racks: Racks::of(metadata) }
+    }
+
+    /// Returns whether a replica would keep a move from completing.
+    pub(super) fn is_stuck(&self, node: NodeId, partition: &Partition) -> bool {
+        self.stuck.contains(&node) && !partition.in_sync.contains(&node)
+    }
+}
+
+impl Comparison<'_> {
+    /// Returns why the controller has to move a partition. One that is being reassigned is judged by its target.
+    pub(super) fn difference(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
+        partition.leader?;
+        self.reason(id, partition.target()).or_else(|| {
+            let moves = partition.reassignment.as_deref()?;
+            moves.target.iter().find(|node| self.goal.is_stuck(**node, partition))?;
+            self.reason(id, &moves.original)
+        })
+    }
+
+    /// Returns why a partition cannot stay on these replicas.
+    pub(super) fn reason(&self, id: PartitionId, replicas: &[NodeId]) -> Option<MoveReason> {
+        if let Some(node) = replicas.iter().copied().find(|node| self.goal.given_up.contains(node)) {
+            let is_draining = self.metadata.node(node).is_some_and(|record| record.is_draining);
+            return Some(if is_draining { MoveReason::Draining(node) } else { MoveReason::NodeGone(node) });
+        }
+        let factor = usize::from(self.metadata.topic(id.topic)?.spec.replicas);
+        if self.goal.only_evacuates {
+            None
+        } else if replicas.len() < factor {
+            Some(MoveReason::TooFewReplicas)
+        } else if replicas.len() > factor {
+            Some(MoveReason::TooManyReplicas)
+        } else {
+            self.racks.crowding(replicas).map(|_| MoveReason::TooFewRacks)
+        }
+    }
+}

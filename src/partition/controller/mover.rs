@@ -1,0 +1,268 @@
+//! The mover, which starts and cancels the reassignments for all changes: the controller's repairs, and those of a plan.
+//!
+//! It derives their progress from the metadata in each heartbeat interval, and all of them share one set of limits.
+//!
+//! - A reassignment starts only if its new replicas are on active nodes with [room](super::disks) for them.
+//! - One that waits for an inactive or full node counts against no limit, so it holds up no other.
+//! - It is canceled if a copy would fill its node, or has not grown for [`plan_patience`](super::Settings::plan_patience).
+//!   That also holds for one that an operator has started directly.
+//! - A plan skips such a change. It also skips those that are still blocked that long after all others are done.
+
+use std::collections::BTreeSet;
+
+use super::disks::QUERIED_MAX;
+use super::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
+use super::status::{State, Status, hindrance, status};
+use super::{Controller, Subject};
+use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
+use crate::partition::planner::steps::{self, Step};
+
+/// Maximum number of reassignments that are started or canceled in one review.
+const AT_ONCE: usize = 64;
+/// Number of heartbeat intervals after which a copy that does not grow is canceled, if its source is damaged.
+const DAMAGE_BEATS: u32 = 5;
+/// Maximum number of moves in a [`MoveList`].
+const LISTED_MAX: usize = 100;
+
+impl Controller {
+    pub(super) fn move_replicas(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
+        self.moves.follow_plan(metadata);
+        if now < self.moves.next_check {
+            return Vec::new();
+        }
+        let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
+        let moving: Vec<_> = metadata.moving().take(QUERIED_MAX).collect();
+        self.disks.track(now, &moving, metadata);
+        if plan.is_none() && moving.is_empty() && self.moves.repairs.is_empty() {
+            self.disks.forget();
+            return Vec::new();
+        }
+        // The cost of this grows with the number of changes, so once per heartbeat interval is enough.
+        self.moves.next_check = now + self.settings.beat_interval;
+        if let Some(plan) = plan.filter(|plan| plan.is_cancelled) {
+            return self.revert(now, plan, metadata);
+        }
+        let mut commands = self.cancel_failed(now, &moving, metadata);
+        self.drop_needless_repairs(metadata);
+        let mut statuses = self.planned(plan, metadata);
+        if let Some(plan) = plan {
+            commands.extend(self.advance_plan(now, plan, &statuses));
+        }
+        for (id, change) in &self.moves.repairs {
+            let status = status(change, metadata, &self.disks);
+            if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::Measuring) {
+                statuses.insert(*id, status);
+            }
+        }
+        let waiting: BTreeSet<PartitionId> = statuses.keys().copied().collect();
+        commands.extend(self.start_ready(now, statuses, &moving, metadata));
+        self.disks.ask(now, &waiting, metadata, self.settings.beat_interval);
+        commands
+    }
+
+    /// Cancels the reassignments whose copies would fill a disk, or have stalled.
+    fn cancel_failed(
+        &mut self,
+        now: Instant,
+        moving: &[(PartitionId, &Partition)],
+        metadata: &Metadata,
+    ) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (id, partition) in moving {
+            let is_damaged = self.disks.is_damaged(*id);
+            let mut patience = self.settings.plan_patience;
+            if is_damaged {
+                patience = patience.min(self.settings.beat_interval.saturating_mul(DAMAGE_BEATS));
+            }
+            let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
+                self.disks.would_fill(*node) || self.since.max(*advanced_at) + patience <= now
+            };
+            let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
+            let Some(cancel) = cancellation(*id, metadata) else { continue };
+            if let Some(source) = partition.leader
+                && !is_damaged
+                && metadata.is_active(target)
+            {
+                self.disks.pause(source, target, now + self.settings.plan_patience);
+            }
+            self.moves.abandon(*id);
+            commands.push(cancel);
+            if commands.len() == AT_ONCE {
+                break;
+            }
+        }
+        commands
+    }
+
+    /// Forgets the repairs that are done, and those that a later change of the topic or the nodes has made wrong.
+    fn drop_needless_repairs(&mut self, metadata: &Metadata) {
+        let comparison = self.moves.goal.compare(metadata);
+        self.moves.repairs.retain(|id, change| {
+            let Some((partition, topic)) = metadata.partition(*id).zip(metadata.topic(id.topic)) else {
+                return false;
+            };
+            let fewest = change.from.len().min(usize::from(topic.spec.replicas));
+            comparison.difference(*id, partition).is_some()
+                && change.to.len() >= fewest.max(usize::from(topic.spec.min_in_sync))
+        });
+    }
+
+    /// Returns the states of the changes that are left in the current part of a plan.
+    fn planned(&self, plan: Option<&ActivePlan>, metadata: &Metadata) -> SortedMap<PartitionId, Status> {
+        let changes = plan.into_iter().flat_map(|plan| self.moves.part(plan));
+        let wanted = changes.filter(|change| !self.moves.skips(change.partition));
+        let statuses = wanted.map(|change| (change.partition, status(change, metadata, &self.disks)));
+        statuses.filter(|(_, status)| *status != Status::Over).collect()
+    }
+
+    /// Passes the current part of a plan if nothing is left to do in it.
+    fn advance_plan(
+        &mut self,
+        now: Instant,
+        plan: &ActivePlan,
+        left: &SortedMap<PartitionId, Status>,
+    ) -> Option<Command> {
+        if left.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
+            self.moves.waits_since = None;
+            return None;
+        }
+        let is_skipped = |status: &Status| {
+            matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
+        };
+        let since = *self.moves.waits_since.get_or_insert(now);
+        if left.values().all(is_skipped) || since + self.settings.plan_patience <= now {
+            return self.moves.pass(now, plan);
+        }
+        None
+    }
+
+    /// Starts as many of the reassignments that are ready as the limits and the disks allow.
+    fn start_ready(
+        &mut self,
+        now: Instant,
+        statuses: SortedMap<PartitionId, Status>,
+        moving: &[(PartitionId, &Partition)],
+        metadata: &Metadata,
+    ) -> Vec<Command> {
+        let copying =
+            moving.iter().filter(|(_, partition)| hindrance(partition, metadata, &self.disks).is_none());
+        let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
+            copying.map(|(id, _)| (*id, None)).collect();
+        for (id, status) in statuses {
+            if let Status::Ready(target) = status {
+                targets.insert(id, Some(target));
+            }
+        }
+        let states: Vec<_> = targets.keys().map(|id| State::of(*id, metadata)).collect();
+        let steps = targets.into_iter().zip(&states).filter_map(|((partition, target), state)| {
+            Some(Step { partition, state: state.as_ref()?.now(), target })
+        });
+        let mut admitted = 0;
+        let schedule = steps::select(steps.collect(), self.settings.limits, &mut |id, added| {
+            let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
+                return false;
+            };
+            if admitted == AT_ONCE
+                || added.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
+            {
+                return false;
+            }
+            admitted += 1;
+            for node in added {
+                self.disks.begin_copy(now, id, *node);
+            }
+            true
+        });
+        let command = |steps::Start { partition, target }| {
+            Some(Command::StartReassignment {
+                partition,
+                epoch: metadata.partition(partition)?.epoch,
+                target,
+            })
+        };
+        schedule.start.into_iter().filter_map(command).collect()
+    }
+
+    /// Cancels the reassignments of a canceled plan, and then ends it.
+    fn revert(&mut self, now: Instant, plan: &ActivePlan, metadata: &Metadata) -> Vec<Command> {
+        let changes = self.moves.part(plan).iter();
+        let cancellations = changes.filter_map(|change| cancellation(change.partition, metadata));
+        let commands: Vec<Command> = cancellations.take(AT_ONCE).collect();
+        if !commands.is_empty() {
+            return commands;
+        }
+        let finish = self.moves.pass(now, plan);
+        if finish.is_some() && self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)))
+        {
+            // A reassignment that was proposed before may still be committed. Start again, so that it is canceled, too.
+            self.moves.passed = 0;
+            return Vec::new();
+        }
+        finish.into_iter().collect()
+    }
+
+    /// Lists the moves that are in progress, and those that have yet to start.
+    pub(crate) fn list_moves(&self, metadata: &Metadata) -> MoveList {
+        let comparison = self.moves.goal.compare(metadata);
+        let describe = |partition, from: &[NodeId], to: &[NodeId], progress| {
+            let reason = comparison.reason(partition, from).unwrap_or(MoveReason::Requested);
+            Move { partition, from: from.to_vec(), to: to.to_vec(), reason, progress }
+        };
+        let mut moves = Vec::new();
+        let mut seen = BTreeSet::new();
+        for (id, partition) in metadata.moving().take(QUERIED_MAX) {
+            let Some(reassignment) = &partition.reassignment else { continue };
+            let blocked = hindrance(partition, metadata, &self.disks).map(MoveProgress::Blocked);
+            let progress = blocked.unwrap_or_else(|| self.disks.progress(id, partition));
+            seen.insert(id);
+            moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
+        }
+        let planned = metadata
+            .plan()
+            .filter(|plan| !plan.is_cancelled)
+            .into_iter()
+            .flat_map(|plan| self.moves.part(plan));
+        for change in self.moves.repairs.values().chain(planned.filter(|it| !self.moves.skips(it.partition)))
+        {
+            let progress = match status(change, metadata, &self.disks) {
+                Status::Over | Status::UnderWay => continue,
+                Status::Measuring | Status::Ready(_) => MoveProgress::Waiting,
+                Status::Blocked(obstacle) => MoveProgress::Blocked(obstacle),
+            };
+            if seen.insert(change.partition) {
+                moves.push(describe(change.partition, &change.from, &change.to, progress));
+            }
+        }
+        let omitted = moves.len().saturating_sub(LISTED_MAX);
+        moves.truncate(LISTED_MAX);
+        MoveList { moves, omitted }
+    }
+}
+
+/// Returns the command that cancels the reassignment of a partition.
+fn cancellation(id: PartitionId, metadata: &Metadata) -> Option<Command> {
+    let partition = metadata.partition(id)?;
+    let moves = partition.reassignment.as_deref()?;
+    // A reassignment continues if canceling it could lose records.
+    let cancel = Command::CancelReassignment { partition: id, epoch: partition.epoch };
+    let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
+    may.then_some(cancel)
+}
+
+/// Returns the progress of a plan and the reassignments that may start.
+///
+/// Partitions for which `is_refused` returns `true` are skipped, and reported as stale.
+#[must_use]
+pub fn schedule(
+    plan: &ActivePlan,
+    metadata: &Metadata,
+    limits: steps::Limits,
+    is_refused: impl Fn(PartitionId) -> bool,
+) -> steps::Schedule {
+    let wanted = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
+    let states: SortedMap<_, _> = wanted.filter_map(|id| Some((id, State::of(id, metadata)?))).collect();
+    steps::next(&plan.changes, |id| states.get(&id).map(State::now), limits)
+}

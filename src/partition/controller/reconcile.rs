@@ -1,0 +1,157 @@
+//! Notices partitions that differ from their topics, and has the repairs for them [computed](super::search).
+//!
+//! Repairs are kept in memory, where each search replaces them, so they neither wait for an operator's plan nor keep one from
+//! starting. A new controller finds them again. Only an evacuation becomes a plan, if there is none, so that an operator can
+//! follow and cancel it.
+
+use std::collections::BTreeSet;
+
+use super::goal::Goal;
+use super::progress::Draft;
+use super::search::{Repairs, Search, SearchState, find};
+use super::{Controller, NodeObservation};
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::partition::metadata::Metadata;
+
+/// Maximum number of partitions that one review compares with their topics.
+const COMPARED_MAX: usize = 1024;
+/// Number of heartbeat intervals between two searches, unless other nodes are being evacuated.
+const SEARCHES_EVERY: u32 = 10;
+
+impl Controller {
+    /// Makes the driver run all further searches.
+    pub(crate) fn search_elsewhere(&mut self) {
+        if self.moves.search == SearchState::Inline {
+            self.moves.search = SearchState::Idle;
+        }
+    }
+
+    /// Returns whether the driver should run a search.
+    pub(crate) fn wants_search(&self) -> bool {
+        self.moves.search == SearchState::Requested
+    }
+
+    /// Returns the requested search, once.
+    pub(crate) fn take_search(&mut self, metadata: &Metadata) -> Option<Search> {
+        if !self.wants_search() {
+            return None;
+        }
+        self.moves.search = SearchState::Running;
+        Some(Search {
+            goal: self.moves.goal.clone(),
+            disks: self.disks.clone(),
+            skipped: self.moves.skipped(),
+            metadata: metadata.share(),
+        })
+    }
+
+    /// Accepts the result of the driver's search.
+    pub(crate) fn found(&mut self, repairs: Repairs) {
+        if core::mem::replace(&mut self.moves.search, SearchState::Idle) == SearchState::Running {
+            self.adopt(repairs);
+        }
+    }
+
+    /// Sets the members that other nodes have replaced. They are evacuated as soon as they are fenced.
+    pub(crate) fn set_superseded(&mut self, nodes: BTreeSet<NodeId>) {
+        self.moves.superseded = nodes;
+    }
+
+    /// Returns whether to evacuate a node: it is draining, is not a member of the Raft group, has a successor, or was
+    /// unavailable for too long.
+    pub(super) fn is_given_up(
+        &self,
+        now: Instant,
+        node: NodeId,
+        metadata: &Metadata,
+        observation: &dyn Fn(NodeId) -> NodeObservation,
+    ) -> bool {
+        let patience = self.settings.replace_after;
+        let away = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
+        let is_fetching = self.watches.get(&node).is_some_and(|watch| watch.speed.lacks_state);
+        let is_replaced = !is_fetching && !patience.is_zero() && away.is_some_and(|away| away >= patience);
+        let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
+        let is_superseded = away.is_some() && self.moves.superseded.contains(&node);
+        is_draining || is_replaced || is_superseded || !observation(node).is_member
+    }
+
+    /// Compares some partitions with their topics, and begins a search if one is due.
+    pub(super) fn reconcile_partitions(
+        &mut self,
+        now: Instant,
+        metadata: &Metadata,
+        observation: &dyn Fn(NodeId) -> NodeObservation,
+    ) {
+        let goal = self.goal(now, metadata, observation);
+        let has_changed = goal.given_up != self.moves.goal.given_up;
+        if has_changed || metadata.last_plan() != self.moves.last_plan {
+            self.moves.discard_repairs(now);
+        }
+        if has_changed && metadata.plan().is_none() {
+            self.moves.draft = None;
+        }
+        self.moves.goal = goal;
+        self.moves.last_plan = metadata.last_plan();
+        let is_plan_changing = self.moves.draft.is_some()
+            || metadata.plan().is_some_and(|plan| !plan.is_complete || plan.is_cancelled);
+        let is_idle = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
+        if is_plan_changing || !is_idle || now < self.moves.searches_at || !self.finds_difference(metadata) {
+            return;
+        }
+        self.moves.searches_at = now + self.settings.beat_interval.saturating_mul(SEARCHES_EVERY);
+        if self.moves.search == SearchState::Inline {
+            self.adopt(find(&self.moves.goal.compare(metadata), &self.disks, &self.moves.skipped()));
+        } else {
+            self.moves.search = SearchState::Requested;
+        }
+    }
+
+    fn goal(
+        &self,
+        now: Instant,
+        metadata: &Metadata,
+        observation: &dyn Fn(NodeId) -> NodeObservation,
+    ) -> Goal {
+        let nodes = || metadata.nodes().map(|(node, _)| node);
+        let is_absent = |node: &NodeId| {
+            let watch = self.watches.get(node).filter(|watch| !watch.speed.lacks_state);
+            watch.is_some_and(|watch| watch.fenced_for(now) >= Some(self.settings.plan_patience))
+        };
+        Goal {
+            given_up: nodes().filter(|node| self.is_given_up(now, *node, metadata, observation)).collect(),
+            stuck: nodes().filter(|node| is_absent(node) || self.disks.is_full(*node)).collect(),
+            only_evacuates: self.settings.replace_after.is_zero(),
+        }
+    }
+
+    /// Returns whether a search is needed. Looks at the next partitions in turn, and stays with one that differs.
+    fn finds_difference(&mut self, metadata: &Metadata) -> bool {
+        let goal = &self.moves.goal;
+        if !self.moves.repairs.is_empty()
+            || goal.given_up.iter().any(|node| metadata.replica_count(*node) > 0)
+        {
+            return true;
+        }
+        let comparison = goal.compare(metadata);
+        let first = self.moves.compared_next.take().or_else(|| Some(metadata.all_partitions().next()?.0));
+        let Some(first) = first else { return false };
+        for (compared, (id, partition)) in metadata.partitions_from(first).enumerate() {
+            let differs = comparison.difference(id, partition).is_some();
+            if differs || compared == COMPARED_MAX {
+                self.moves.compared_next = Some(id);
+                return differs;
+            }
+        }
+        false
+    }
+
+    fn adopt(&mut self, Repairs { changes, is_plan }: Repairs) {
+        self.moves.repairs.clear();
+        if is_plan {
+            self.moves.draft = Some(Draft { changes, has_begun: false });
+        } else {
+            self.moves.repairs.extend(changes.into_iter().map(|change| (change.partition, change)));
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Derives the state of a change from the metadata and the reports of the disks.
+
+use super::disks::Disks;
+use super::moves::MoveObstacle;
+use crate::base::id::{NodeId, PartitionId};
+use crate::partition::metadata::{Command, Metadata, Partition};
+use crate::partition::planner::Change;
+use crate::partition::planner::steps::{self, ChangeProgress};
+
+/// The state of a change.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Status {
+    /// It is done, or another command has reassigned the partition.
+    Over,
+    UnderWay,
+    /// Its next reassignment waits for the reports of its nodes.
+    Measuring,
+    /// Its next reassignment can start, with this target.
+    Ready(Vec<NodeId>),
+    Blocked(MoveObstacle),
+}
+
+/// A partition in the form that the [steps] need.
+pub(super) struct State<'a> {
+    partition: &'a Partition,
+    adding: Vec<NodeId>,
+    min_in_sync: usize,
+}
+
+impl<'a> State<'a> {
+    pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<State<'a>> {
+        let partition = metadata.partition(id)?;
+        let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
+        Some(State { partition, adding: partition.adding().collect(), min_in_sync })
+    }
+
+    pub(super) fn now(&self) -> steps::Now<'_> {
+        steps::Now {
+            replicas: &self.partition.replicas,
+            adding: &self.adding,
+            is_reassigning: self.partition.reassignment.is_some(),
+            in_sync: &self.partition.in_sync,
+            min_in_sync: self.min_in_sync,
+            leader: self.partition.leader,
+        }
+    }
+}
+
+pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Status {
+    let Some(state) = State::of(change.partition, metadata) else { return Status::Over };
+    let partition = state.partition;
+    if let Some(target) = redirection(change, partition, metadata, disks) {
+        return status_of_start(change.partition, partition, target, metadata, disks);
+    }
+    match steps::change_progress(change, &state.now()) {
+        ChangeProgress::Done | ChangeProgress::Stale => Status::Over,
+        ChangeProgress::UnderWay => {
+            hindrance(partition, metadata, disks).map_or(Status::UnderWay, Status::Blocked)
+        }
+        ChangeProgress::Next(target) => {
+            let is_reordering = target.len() == partition.replicas.len()
+                && target.iter().all(|node| partition.replicas.contains(node));
+            let lags =
+                |node: &&NodeId| partition.replicas.contains(node) && !partition.in_sync.contains(node);
+            match target.iter().find(lags) {
+                _ if partition.leader.is_none() => Status::Blocked(MoveObstacle::NoLeader),
+                Some(node) if !is_reordering => Status::Blocked(MoveObstacle::OutOfSync(*node)),
+                Some(_) | None => status_of_start(change.partition, partition, target, metadata, disks),
+            }
+        }
+    }
+}
+
+/// Returns what keeps the reassignment of a partition from completing.
+pub(super) fn hindrance(partition: &Partition, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
+    if partition.leader.is_none() {
+        return Some(MoveObstacle::NoLeader);
+    }
+    let mut lagging = partition.target().iter().filter(|node| !partition.in_sync.contains(node));
+    lagging.find_map(|node| unavailability(*node, metadata, disks))
+}
+
+fn unavailability(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
+    if metadata.is_active(node) {
+        disks.is_full(node).then_some(MoveObstacle::NoRoom(node))
+    } else {
+        Some(MoveObstacle::Inactive(node))
+    }
+}
+
+fn status_of_start(
+    id: PartitionId,
+    partition: &Partition,
+    target: Vec<NodeId>,
+    metadata: &Metadata,
+    disks: &Disks,
+) -> Status {
+    let Some(leader) = partition.leader else { return Status::Blocked(MoveObstacle::NoLeader) };
+    let added = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
+    let obstacle = |node| unavailability(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+    if let Some(obstacle) = added().find_map(obstacle) {
+        Status::Blocked(obstacle)
+    } else if added().all(|node| disks.are_known(id, leader, node, metadata)) {
+        Status::Ready(target)
+    } else {
+        Status::Measuring
+    }
+}
+
+/// Returns a new target for a reassignment that waits for an unavailable node, if the change removes that node.
+///
+/// A reassignment cannot always be canceled instead, since its new replicas may be among those that acknowledged records.
+/// For the same reason all complete replicas stay until there are enough others. Then the change continues from there.
+fn redirection(
+    change: &Change,
+    partition: &Partition,
+    metadata: &Metadata,
+    disks: &Disks,
+) -> Option<Vec<NodeId>> {
+    let moves = partition.reassignment.as_deref()?;
+    if moves.target != change.from || hindrance(partition, metadata, disks).is_none() {
+        return None;
+    }
+    let others = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
+    if others().any(|node| unavailability(node, metadata, disks).is_some()) {
+        return None;
+    }
+    let mut target = partition.in_sync.clone();
+    target.extend(others().take(change.to.len().saturating_sub(target.len())));
+    let start = Command::StartReassignment {
+        partition: change.partition,
+        epoch: partition.epoch,
+        target: target.clone(),
+    };
+    metadata.judge(&start).is_ok().then_some(target)
+}

@@ -1,0 +1,68 @@
+//! Submits the plans of the controller, and cancels those that others have left incomplete.
+//!
+//! The controller holds a plan in memory only until all its parts are submitted. If it loses leadership before that, its
+//! successor cancels the incomplete plan after a timeout, and creates a new one if necessary.
+
+use super::Controller;
+use crate::base::knobs::Knob;
+use crate::base::primitives::saturating_u32;
+use crate::base::time::Instant;
+use crate::partition::metadata::{ActivePlan, Command, Metadata, PLAN_PART, PlanPart};
+use crate::partition::planner::Change;
+
+impl Controller {
+    /// Returns the next command that completes or cancels a submission.
+    pub(super) fn submit_plan(&mut self, now: Instant, metadata: &Metadata) -> Option<Command> {
+        match metadata.plan() {
+            Some(plan) if !plan.is_complete && !plan.is_cancelled => self.continue_submission(now, plan),
+            Some(_) => {
+                self.moves.draft = None;
+                None
+            }
+            None => {
+                // A plan that was submitted in part and is not active any more was canceled.
+                self.moves.draft.take_if(|draft| draft.has_begun);
+                let first = PlanPart::First { last: metadata.last_plan() };
+                Some(submission(first, &self.moves.draft.as_ref()?.changes))
+            }
+        }
+    }
+
+    /// Continues an incomplete plan.
+    ///
+    /// If its changes match those that this controller has planned, it submits the next part. Otherwise the plan has
+    /// another author. It is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
+    fn continue_submission(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
+        let so_far = plan.changes.len();
+        if let Some(draft) = &mut self.moves.draft
+            && draft.changes.len() > so_far
+            && is_last_part(&plan.changes, &draft.changes[..so_far])
+        {
+            draft.has_begun = true;
+            let further = PlanPart::Further { plan: plan.id, from: saturating_u32(so_far) };
+            return Some(submission(further, &draft.changes[so_far..]));
+        }
+        self.moves.draft = None;
+        let (id, length, since) = *self.moves.foreign_plan.get_or_insert((plan.id, so_far, now));
+        if (id, length) != (plan.id, so_far) {
+            self.moves.foreign_plan = Some((plan.id, so_far, now));
+            return None;
+        }
+        let is_abandoned = now.saturating_since(since) >= self.settings.plan_patience;
+        is_abandoned.then_some(Command::CancelPlan { plan: plan.id })
+    }
+}
+
+/// Returns the command that submits as many of the remaining changes as fit into one part.
+fn submission(part: PlanPart, remaining: &[Change]) -> Command {
+    let length = Knob::PlanPart.or(PLAN_PART);
+    let changes = remaining.iter().take(length).cloned().collect();
+    Command::SubmitPlan { part, changes, is_last: remaining.len() <= length }
+}
+
+/// Checks that the last submitted part of a plan equals the same part of `changes`. The earlier parts were checked when
+/// they were the last.
+fn is_last_part(plan: &[Change], changes: &[Change]) -> bool {
+    let before = plan.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
+    changes[before..] == plan[before..]
+}

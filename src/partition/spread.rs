@@ -1,0 +1,57 @@
+//! Decides whether the replicas of a partition are spread over the racks as well as the available nodes allow.
+//!
+//! The controller, the health check and the metrics all use this one rule. A node without a rack is a rack of its own.
+
+use super::metadata::{Metadata, NodeRecord, NodeState};
+use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
+
+/// The racks of the nodes that can take a replica: those that are active and not draining.
+pub(crate) struct Racks<'a> {
+    metadata: &'a Metadata,
+    /// Number of those nodes in each rack. `None` counts the nodes without one.
+    available: SortedMap<Option<&'a str>, usize>,
+}
+
+/// A rack that holds more replicas of a partition than it has to.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Crowding<'a> {
+    pub(crate) rack: &'a str,
+    pub(crate) replicas: usize,
+}
+
+impl<'a> Racks<'a> {
+    pub(crate) fn of(metadata: &'a Metadata) -> Racks<'a> {
+        let mut available = SortedMap::new();
+        for (_, record) in metadata.nodes().filter(|(_, record)| is_available(record)) {
+            *available.entry(record.rack.as_deref()).or_default() += 1;
+        }
+        Racks { metadata, available }
+    }
+
+    /// Returns whether a partition has a replica outside of its ISR, has too few replicas, or could span more racks.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn is_under_replicated(&self, partition: &super::metadata::Partition, factor: u16) -> bool {
+        partition.in_sync.len() < partition.replicas.len().max(factor.into())
+            || self.crowding(&partition.replicas).is_some()
+    }
+
+    /// Returns the rack with the most of these replicas, if one of them could move to a rack that has at least two fewer.
+    pub(crate) fn crowding(&self, replicas: &[NodeId]) -> Option<Crowding<'a>> {
+        let records = || replicas.iter().filter_map(|node| self.metadata.node(*node));
+        let inside = |rack: Option<&'a str>| records().filter(move |record| record.rack.as_deref() == rack);
+        let racks = records().filter_map(|record| record.rack.as_deref());
+        let counted = racks.map(|rack| Crowding { rack, replicas: inside(Some(rack)).count() });
+        let fullest = counted.max_by_key(|crowding| crowding.replicas)?;
+        let most = fullest.replicas.checked_sub(2)?;
+        let is_better = |(rack, available): (&Option<&'a str>, &usize)| {
+            let has_free_node = inside(*rack).filter(|record| is_available(record)).count() < *available;
+            has_free_node && (rack.is_none() || inside(*rack).count() <= most)
+        };
+        self.available.iter().any(is_better).then_some(fullest)
+    }
+}
+
+fn is_available(record: &NodeRecord) -> bool {
+    record.state == NodeState::Active && !record.is_draining
+}

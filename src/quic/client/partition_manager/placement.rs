@@ -1,0 +1,81 @@
+//! Changes replication factors, and asks the controller for its moves.
+
+use super::PartitionManager;
+use crate::client::{ClientError, PartitionError};
+use crate::node::Reply;
+use crate::node::protocol::request::NodeRequest;
+use crate::partition::controller::MoveList;
+use crate::partition::metadata::{FactorChange, Metadata, RECONCILED, Refusal};
+use crate::partition::planning::AssignError;
+
+impl PartitionManager {
+    /// Raises or lowers the replication factor of a topic. Its minimum ISR size stays as it is.
+    ///
+    /// The controller then adds or removes replicas, while the topic keeps serving. This does not wait for that;
+    /// [`moves`](Self::moves) reports the progress.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refusal::FactorBelowMinInSync`] if `replicas` is below the topic's minimum ISR size,
+    /// [`AssignError::TooFewNodes`] if the factor would grow beyond the number of nodes, and [`Refusal::FeatureLevelTooLow`]
+    /// below feature level 7. Otherwise fails like [`PartitionManager::configure_topic`].
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+    pub async fn set_replication_factor(&self, name: &str, replicas: u16) -> Result<(), PartitionError> {
+        let client = self.begin_change().await?;
+        let Some(change) = self.with_metadata(|metadata| factor_change(metadata, name, replicas))? else {
+            return Ok(());
+        };
+        match client.carry_out(|| NodeRequest::SetFactor(change).into()).await? {
+            // The entry has no effect after a concurrent change, and a repeated request meets the effect of the first one.
+            Reply::Done { .. } => {}
+            Reply::Ordered { answer, .. } => match *answer {
+                Ok(_) | Err(Refusal::TopicVersionStale { .. }) => {}
+                Err(refusal) => return Err(refusal.into()),
+            },
+            // A node of an earlier release does not know the request.
+            Reply::Answer { .. } => {
+                let current = self.with_metadata(Metadata::feature_level);
+                return Err(Refusal::FeatureLevelTooLow { current, needed: RECONCILED }.into());
+            }
+            other => return Err(ClientError::unexpected(&other).into()),
+        }
+        self.refresh().await.map_err(|error| ClientError::Unknown(error.to_string()))?;
+        self.with_metadata(|metadata| match metadata.topic(change.topic) {
+            Some(topic) if topic.spec.replicas == replicas => Ok(()),
+            Some(topic) => Err(Refusal::TopicVersionStale { current: topic.version }.into()),
+            None => Err(PartitionError::TopicUnknown(name.to_owned())),
+        })
+    }
+
+    /// Returns the moves that are in progress or waiting, automatic ones as well as those of a plan, with their reasons.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NotUpgraded`] if the node that answers runs a release before 0.1.5. Otherwise fails like
+    /// [`Client::explain`](crate::quic::Client::explain).
+    pub async fn moves(&self) -> Result<MoveList, ClientError> {
+        let reply = self.client.carry_out(|| NodeRequest::Moves.into()).await?;
+        reply
+            .node_answer()
+            .ok_or_else(|| ClientError::NotUpgraded("it needs release 0.1.5 on all nodes".to_owned()))
+    }
+}
+
+/// Returns the change that gives a topic this factor, or `None` if it has it.
+fn factor_change(
+    metadata: &Metadata,
+    name: &str,
+    replicas: u16,
+) -> Result<Option<FactorChange>, PartitionError> {
+    let (topic, record) =
+        metadata.topic_named(name).ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+    let nodes = metadata.nodes().filter(|(_, record)| !record.is_draining).count();
+    if replicas > record.spec.replicas && usize::from(replicas) > nodes {
+        return Err(AssignError::TooFewNodes { replicas, nodes }.into());
+    }
+    Ok((replicas != record.spec.replicas).then_some(FactorChange {
+        topic,
+        version: record.version,
+        replicas,
+    }))
+}

@@ -1,0 +1,118 @@
+//! The trailer of a full segment: the [positions](super::heads) of its batches, so that a read need not scan the segment.
+//!
+//! ```text
+//!   segment:     header │ records │ unused │ section │ section │ … │ directory │ number of sections 4
+//!   section:     XXH3-64 of the rest 8 │ the blocks of one partition
+//!   directory:   for each partition, in ascending order:  topic 8 │ number 4 │ offset of its section 8 │ length 4
+//! ```
+//!
+//! A read finds its section by a binary search in the file, so its cost does not depend on the other partitions.
+//!
+//! The trailer holds nothing that the records lack. If it is missing or damaged, the segment is scanned. The checksums are
+//! seeded with the segment's number and end, which rules out the trailer of a recycled file. Earlier releases take a trailer
+//! for such old bytes, too.
+
+use core::cmp::Ordering;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::current::Full;
+use super::folder::AnyFile;
+use super::heads::Heads;
+use crate::base::codec;
+use crate::base::id::{PartitionId, TopicId};
+use crate::base::primitives::{saturating_u32, to_u64, to_usize};
+
+const CHECKSUM_BYTES: usize = 8;
+const ENTRY_BYTES: usize = 24;
+const COUNT_BYTES: usize = 4;
+
+/// An entry of the directory.
+struct Section {
+    partition: PartitionId,
+    at: u64,
+    length: u32,
+}
+
+/// Returns the trailer of a segment and its offset, or `None` if it does not fit behind the records.
+pub(super) fn encode(heads: &Heads, owner: u64, full: &Full) -> Option<(u64, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    let mut sections = Vec::new();
+    for (partition, blocks) in heads.encode() {
+        let length = saturating_u32(CHECKSUM_BYTES + blocks.len());
+        sections.push(Section { partition, at: to_u64(bytes.len()), length });
+        bytes.extend_from_slice(&checksum(&blocks, owner, full, partition));
+        bytes.extend_from_slice(&blocks);
+    }
+    let length = bytes.len() + sections.len() * ENTRY_BYTES + COUNT_BYTES;
+    let start = full.length.checked_sub(to_u64(length)).filter(|start| *start >= full.end)?;
+    for section in &sections {
+        Section { at: start + section.at, ..*section }.encode_into(&mut bytes);
+    }
+    bytes.extend_from_slice(&saturating_u32(sections.len()).to_le_bytes());
+    Some((start, bytes))
+}
+
+/// Reads the positions of one partition's batches. Returns `None` if the trailer has no intact section for it.
+pub(super) fn read(file: &dyn AnyFile, owner: u64, full: &Full, partition: PartitionId) -> Option<Heads> {
+    let Section { at, length, .. } = find(file, full, partition)?;
+    if at.checked_add(length.into())? > full.length {
+        return None;
+    }
+    let mut bytes = vec![0; to_usize(length)];
+    file.read(at, &mut bytes).ok()?;
+    let (stored, blocks) = bytes.split_first_chunk()?;
+    if *stored != checksum(blocks, owner, full, partition) {
+        return None;
+    }
+    Heads::decode(partition, blocks)
+}
+
+fn find(file: &dyn AnyFile, full: &Full, partition: PartitionId) -> Option<Section> {
+    let directory_end = full.length.checked_sub(to_u64(COUNT_BYTES))?;
+    let count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
+    let directory = directory_end.checked_sub(count * to_u64(ENTRY_BYTES))?;
+    let mut candidates = 0..count;
+    while !candidates.is_empty() {
+        let middle = candidates.start.midpoint(candidates.end - 1);
+        let section = Section::decode(&read_array(file, directory + middle * to_u64(ENTRY_BYTES))?)?;
+        match section.partition.cmp(&partition) {
+            Ordering::Less => candidates.start = middle + 1,
+            Ordering::Equal => return Some(section),
+            Ordering::Greater => candidates.end = middle,
+        }
+    }
+    None
+}
+
+fn read_array<const LENGTH: usize>(file: &dyn AnyFile, at: u64) -> Option<[u8; LENGTH]> {
+    let mut bytes = [0; LENGTH];
+    file.read(at, &mut bytes).ok()?;
+    Some(bytes)
+}
+
+fn checksum(blocks: &[u8], owner: u64, full: &Full, partition: PartitionId) -> [u8; CHECKSUM_BYTES] {
+    let seed = xxh3_64(&codec::encode(&(owner, full.number, full.end, partition)));
+    xxh3_64_with_seed(blocks, seed).to_le_bytes()
+}
+
+impl Section {
+    fn encode_into(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.partition.topic.value().to_le_bytes());
+        bytes.extend_from_slice(&self.partition.number.to_le_bytes());
+        bytes.extend_from_slice(&self.at.to_le_bytes());
+        bytes.extend_from_slice(&self.length.to_le_bytes());
+    }
+
+    fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Section> {
+        let (topic, rest) = bytes.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let (at, rest) = rest.split_first_chunk()?;
+        let topic = TopicId::new(u64::from_le_bytes(*topic));
+        Some(Section {
+            partition: PartitionId { topic, number: u32::from_le_bytes(*number) },
+            at: u64::from_le_bytes(*at),
+            length: u32::from_le_bytes(*rest.first_chunk()?),
+        })
+    }
+}
