@@ -25,7 +25,7 @@ use crate::base::sorted_map::SortedMap;
 pub enum AssignError {
     /// The replication factor exceeds the number of available nodes. Lower it, or wait for more nodes.
     #[error(
-        "a replication factor of {replicas} needs {replicas} nodes that are active and not draining; there are {nodes}"
+        "a replication factor of {replicas} needs {replicas} nodes that are not draining, and a majority of them active; {nodes} are available"
     )]
     TooFewNodes {
         /// Number of replicas that each partition should have.

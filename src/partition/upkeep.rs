@@ -33,7 +33,11 @@ pub enum Upkeep {
         batches: Vec<Batch>,
     },
     /// Measure the space for records. The node of a store that declines this halts when records fill its disk.
-    Measure,
+    #[non_exhaustive]
+    Measure {
+        /// Partitions whose sizes are needed.
+        logs: Vec<PartitionId>,
+    },
 }
 
 /// The result of an [`Upkeep`].
@@ -51,7 +55,7 @@ pub enum UpkeepResult {
 }
 
 /// The space that a segment log has for records.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Space {
     /// Bytes of records that the node may write without another measurement.
     pub(crate) writable_bytes: u64,
@@ -61,6 +65,8 @@ pub struct Space {
     pub(crate) capacity: Option<Capacity>,
     /// `None` unless the disk is full.
     pub(crate) shortage: Option<Shortage>,
+    /// Bytes that each of the requested logs takes.
+    pub(crate) sizes: Vec<(PartitionId, u64)>,
 }
 
 /// The bytes of records that a disk has, and those for which it has room after reclaiming the deleted ones.

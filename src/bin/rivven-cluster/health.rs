@@ -153,16 +153,14 @@ fn print(report: &Report<'_>) {
         (Some(_), 0, 0) => {}
         (Some(_), leaderless, under_replicated) => {
             println!(
-                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks}"
+                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks}; see `topic describe` and `plan show`"
             );
         }
     }
     for CrowdedPartition { topic, partition, rack, replicas, .. } in
         report.crowded_partitions.iter().take(NAMED_MAX)
     {
-        println!(
-            "{topic}/{partition} could span more racks: it has {replicas} replicas in rack {rack:?}; see `plan show`"
-        );
+        println!("{topic}/{partition} could span more racks: it has {replicas} replicas in rack {rack:?}");
     }
     if let Some(more @ 1..) = report.crowded_partitions.len().checked_sub(NAMED_MAX) {
         println!("and {more} more partitions could span more racks");

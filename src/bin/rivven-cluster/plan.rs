@@ -149,7 +149,7 @@ fn print_active(active: Option<&Active>) {
 fn print_moves(list: &MoveList, metadata: &Metadata) {
     let count = list.moves.len() + list.omitted;
     if count > 0 {
-        println!("{count} partitions are moving, or waiting to move:");
+        println!("partitions that are moving, or waiting to move: {count}");
     }
     for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(SHOWN_MAX) {
         println!("  {}: {} -> {} ({reason}): {progress}", name(*partition, metadata), ids(from), ids(to));

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::repair::Repair;
 use crate::base::id::{NodeId, PartitionId};
+use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -28,51 +29,68 @@ const RETRY_BYTES: u64 = 64 * 1024 * 1024;
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
     due_at: u64,
-    /// Position at which the running measurement began.
-    running_from: Option<u64>,
-    /// Result of the last measurement.
+    running: Option<Measurement>,
+    /// The task of that measurement, until the driver takes it.
+    task: Option<Upkeep>,
+    /// Results of the last measurement.
     capacity: Option<Capacity>,
+    sizes: SortedMap<PartitionId, u64>,
     /// The controller's last query, until it is answered.
     query: Option<(NodeId, DiskQuery)>,
     /// Whether that query waits for a measurement.
     is_awaited: bool,
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+struct Measurement {
+    /// Position at which it began.
+    from: u64,
+    is_for_query: bool,
+}
+
 impl DiskSpace {
     pub(in crate::node) fn is_measuring(&self) -> bool {
-        self.running_from.is_some()
+        self.running.is_some()
     }
 
-    /// Returns the task for the store, if a measurement is due.
-    pub(in crate::node) fn take_task(&mut self, replicas: &Replicas) -> Option<Upkeep> {
-        let written = replicas.written_total();
-        if written < self.due_at && !self.is_awaited {
-            return None;
+    /// Begins a measurement if one is due.
+    pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
+        let from = replicas.written_total();
+        if self.is_measuring() || (from < self.due_at && !self.is_awaited) {
+            return;
         }
-        self.running_from = Some(written);
-        Some(Upkeep::Measure)
+        self.running = Some(Measurement { from, is_for_query: self.is_awaited });
+        let logs = self.query.iter().flat_map(|(_, query)| query.partitions()).collect();
+        self.task = Some(Upkeep::Measure { logs });
+    }
+
+    pub(in crate::node) fn take_task(&mut self) -> Option<Upkeep> {
+        self.task.take()
     }
 
     /// Handles the result of that task. Returns the limit for the replicas.
-    pub(in crate::node) fn handle_result(&mut self, space: Option<Space>) -> Option<u64> {
-        let from = self.running_from.take().unwrap_or_default();
-        self.is_awaited = false;
+    pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
+        let Measurement { from, is_for_query } = self.running.take().unwrap_or_default();
+        self.is_awaited &= !is_for_query;
         self.capacity = space.and_then(|space| space.capacity);
-        let Some(Space { writable_bytes, step_bytes, shortage, .. }) = space else {
+        self.sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
+        let Some(space) = space else {
             self.due_at = from + RETRY_BYTES;
             return None;
         };
-        if shortage.is_some() {
+        if space.shortage.is_some() {
             // The first records after a full disk wait for a measurement.
             self.due_at = from;
             return Some(from);
         }
-        self.due_at = from.saturating_add(step_bytes.min(writable_bytes / 2).max(1));
-        Some(from.saturating_add(writable_bytes))
+        self.due_at = from.saturating_add(space.step_bytes.min(space.writable_bytes / 2).max(1));
+        Some(from.saturating_add(space.writable_bytes))
     }
 
     /// Handles a query of the controller. It waits for a new measurement only if the driver and the store have supplied one before.
-    pub(in crate::node) fn handle_query(&mut self, from: NodeId, query: DiskQuery) {
+    pub(in crate::node) fn handle_query(&mut self, from: NodeId, mut query: DiskQuery) {
+        query.led.truncate(QUERIED_MAX);
+        query.incoming.truncate(QUERIED_MAX);
         self.query = Some((from, query));
         self.is_awaited = self.capacity.is_some();
     }
@@ -88,22 +106,20 @@ impl DiskSpace {
             return None;
         }
         self.is_awaited = false;
-        let (to, DiskQuery { asked_at, mut led, mut incoming }) = self.query.take()?;
-        led.truncate(QUERIED_MAX);
-        incoming.truncate(QUERIED_MAX);
+        let (to, query) = self.query.take()?;
+        let sizes = core::mem::take(&mut self.sizes);
         let log = |id: PartitionId| {
-            let (bytes, end) = replicas.footprint(id)?;
+            let (estimate, end) = replicas.footprint(id)?;
             let is_damaged = repair.has_damage(id, replicas.replica(id)?.log().start..end);
-            Some(LogReport { bytes, end, is_damaged })
+            Some(LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged })
         };
         let missing =
-            incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
-        let queried = led.iter().chain(incoming.iter().map(|(id, _)| id));
+            query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
         let report = DiskReport {
-            asked_at,
+            asked_at: query.asked_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing.fold(0, u64::saturating_add),
-            logs: queried.filter_map(|id| Some((*id, log(*id)?))).collect(),
+            logs: query.partitions().filter_map(|id| Some((id, log(id)?))).collect(),
         };
         Some((to, report))
     }

@@ -67,6 +67,7 @@ impl Core<'_> {
         self.finish_incoming_snapshot();
         self.state.readiness.note_applied(&self.cx);
         self.state.snapshots.free_garbage(&mut self.cx);
+        self.consider_measurement();
         self.flush();
     }
 

@@ -14,22 +14,30 @@ use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::{self, Position};
 
 impl Core<'_> {
+    /// Replicas -> space: begins a measurement that is due, unless the store has another task or is full.
+    pub(super) fn consider_measurement(&mut self) {
+        let state = &mut self.state;
+        if let Some(replicas) = &state.replica_host.replicas
+            && !state.replica_host.waits_for_room()
+            && !state.repair.is_running()
+        {
+            state.space.advance(replicas);
+        }
+    }
+
     /// Returns the next task for the store. Only one runs at a time.
     pub(in crate::node) fn take_upkeep(&mut self) -> Option<Upkeep> {
         let state = &mut self.state;
-        let replicas = state.replica_host.replicas.as_deref();
-        if state.space.is_measuring() || state.repair.is_running() {
-            return None;
+        if state.space.is_measuring() {
+            return state.space.take_task();
         }
-        let with_room = if state.replica_host.waits_for_room() { None } else { replicas };
-        let measurement = with_room.and_then(|replicas| state.space.take_task(replicas));
-        measurement.or_else(|| state.repair.take_task(replicas))
+        state.repair.take_task(state.replica_host.replicas.as_deref())
     }
 
     /// Store -> replicas, snapshots and controller: passes on a measurement of the space.
     pub(super) fn handle_measured(&mut self, result: &UpkeepResult) {
         let Core { cx, state, .. } = self;
-        let space = if let UpkeepResult::Measured(space) = result { Some(*space) } else { None };
+        let space = if let UpkeepResult::Measured(space) = result { Some(space) } else { None };
         let limit = state.space.handle_result(space);
         if let Some(replicas) = &mut state.replica_host.replicas {
             replicas.limit_total(limit);
@@ -105,6 +113,7 @@ impl Core<'_> {
     pub(super) fn note_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
         state.watchers.restart(cx);
+        state.control.note_factor_change(cx);
         cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

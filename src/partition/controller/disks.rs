@@ -36,6 +36,12 @@ pub(crate) struct DiskQuery {
     pub(crate) incoming: Vec<(PartitionId, u64)>,
 }
 
+impl DiskQuery {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.led.iter().copied().chain(self.incoming.iter().map(|(id, _)| *id))
+    }
+}
+
 /// The response to a [`DiskQuery`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct DiskReport {
@@ -63,6 +69,8 @@ pub(super) struct Disks {
     pub(super) queries: Vec<(NodeId, DiskQuery)>,
     /// The nodes that were asked.
     nodes: SortedMap<NodeId, Disk>,
+    /// The nodes that have responded since the last search.
+    alive: BTreeSet<NodeId>,
     /// The leader's log of each partition, with the time of the report.
     sources: SortedMap<PartitionId, (LogReport, Instant)>,
     /// The new replicas that are not in sync yet.
@@ -96,6 +104,7 @@ impl Disks {
         metadata: &Metadata,
     ) {
         let Some(disk) = self.nodes.get_mut(&node) else { return };
+        self.alive.insert(node);
         if (disk.valid_from..=now).contains(&report.asked_at) {
             let DiskReport { asked_at, capacity, pending_bytes, .. } = report;
             *disk = Disk { valid_from: asked_at, has_reported: true, capacity, pending_bytes };
@@ -117,8 +126,8 @@ impl Disks {
         for (id, partition) in moving {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
                 let new = Copy { log: LogReport::default(), advanced_at: now };
-                let is_trusted =
-                    self.is_silent(node, metadata) && partition.leader.is_some() && metadata.is_active(node);
+                let has_source = partition.leader.is_some() && !self.is_damaged(*id);
+                let is_trusted = has_source && self.is_silent(node, metadata) && metadata.is_active(node);
                 let known = if is_trusted { None } else { before.get(&(*id, node)).copied() };
                 self.copies.insert((*id, node), known.unwrap_or(new));
             }
@@ -169,6 +178,17 @@ impl Disks {
         self.nodes.clear();
         self.sources.clear();
         self.copies.clear();
+        self.alive.clear();
+    }
+
+    /// Makes [`is_alive`](Disks::is_alive) wait for the next report of each node.
+    pub(super) fn doubt_nodes(&mut self) {
+        self.alive.clear();
+    }
+
+    /// Returns whether a node is known to run. One that has just crashed still counts as active and in sync.
+    pub(super) fn is_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
+        self.alive.contains(&node) || self.is_silent(node, metadata)
     }
 
     /// Returns whether the reports are there that a copy from `source` to `target` waits for.

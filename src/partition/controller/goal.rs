@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::moves::MoveReason;
 use crate::base::id::{NodeId, PartitionId};
 use crate::partition::metadata::{Metadata, Partition};
+use crate::partition::planner::Change;
 use crate::partition::spread::Racks;
 
 /// What the controller knows of the nodes beyond the metadata.
@@ -47,6 +48,15 @@ impl Comparison<'_> {
             moves.target.iter().find(|node| self.goal.is_stuck(**node, partition))?;
             self.reason(id, &moves.original)
         })
+    }
+
+    /// Returns whether the nodes have changed since a plan was made, so that the rest of this change would need a repair.
+    pub(super) fn is_outdated(&self, change: &Change) -> bool {
+        let Some(partition) = self.metadata.partition(change.partition) else { return false };
+        let mut added = change.to.iter().filter(|node| !partition.replicas.contains(node));
+        let crowds = self.reason(change.partition, &change.to) == Some(MoveReason::TooFewRacks)
+            && self.reason(change.partition, &partition.replicas).is_none();
+        partition.reassignment.is_none() && (crowds || added.any(|node| self.goal.given_up.contains(node)))
     }
 
     /// Returns why a partition cannot stay on these replicas.

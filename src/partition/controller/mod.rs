@@ -339,6 +339,11 @@ impl Controller {
                 self.fences.push_back(now);
             }
         }
+        if let (Command::FenceNode { .. } | Command::UnfenceNode { .. }, Ok(Outcome::Changed)) =
+            (command, answer)
+        {
+            self.moves.searches_at = now;
+        }
         for delta in deltas {
             if let Delta::Partition(id) = delta
                 && let Some(partition) = metadata.partition(*id)

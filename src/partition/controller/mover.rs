@@ -7,6 +7,8 @@
 //! - It is canceled if a copy would fill its node, or has not grown for [`plan_patience`](super::Settings::plan_patience).
 //!   That also holds for one that an operator has started directly.
 //! - A plan skips such a change. It also skips those that are still blocked that long after all others are done.
+//! - A plan leaves a partition to the repairs once one has begun, and skips a change that they would undo.
+//! - A partition loses replicas only after those that stay have responded.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +20,7 @@ use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
+use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, Step};
 
 /// Maximum number of reassignments that are started or canceled in one review.
@@ -51,12 +54,17 @@ impl Controller {
         if let Some(plan) = plan {
             commands.extend(self.advance_plan(now, plan, &statuses));
         }
+        let mut repaired = Vec::new();
         for (id, change) in &self.moves.repairs {
             let status = status(change, metadata, &self.disks);
+            if matches!(status, Status::Ready(_)) {
+                repaired.push(*id);
+            }
             if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::Measuring) {
                 statuses.insert(*id, status);
             }
         }
+        self.moves.take_from_plan(repaired);
         let waiting: BTreeSet<PartitionId> = statuses.keys().copied().collect();
         commands.extend(self.start_ready(now, statuses, &moving, metadata));
         self.disks.ask(now, &waiting, metadata, self.settings.beat_interval);
@@ -81,7 +89,8 @@ impl Controller {
                 self.disks.would_fill(*node) || self.since.max(*advanced_at) + patience <= now
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
-            let Some(cancel) = cancellation(*id, metadata) else { continue };
+            let cancel = cancellation(*id, metadata).or_else(|| exclusion(*id, target, metadata));
+            let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
                 && !is_damaged
                 && metadata.is_active(target)
@@ -112,10 +121,20 @@ impl Controller {
 
     /// Returns the states of the changes that are left in the current part of a plan.
     fn planned(&self, plan: Option<&ActivePlan>, metadata: &Metadata) -> SortedMap<PartitionId, Status> {
-        let changes = plan.into_iter().flat_map(|plan| self.moves.part(plan));
-        let wanted = changes.filter(|change| !self.moves.skips(change.partition));
+        let wanted = self.wanted(plan, metadata);
         let statuses = wanted.map(|change| (change.partition, status(change, metadata, &self.disks)));
         statuses.filter(|(_, status)| *status != Status::Over).collect()
+    }
+
+    /// Iterates over the changes in the current part of a plan that it does not skip.
+    fn wanted<'a>(
+        &'a self,
+        plan: Option<&'a ActivePlan>,
+        metadata: &'a Metadata,
+    ) -> impl Iterator<Item = &'a Change> {
+        let comparison = self.moves.goal.compare(metadata);
+        let changes = plan.into_iter().flat_map(|plan| self.moves.part(plan));
+        changes.filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
     }
 
     /// Passes the current part of a plan if nothing is left to do in it.
@@ -220,13 +239,8 @@ impl Controller {
             seen.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
         }
-        let planned = metadata
-            .plan()
-            .filter(|plan| !plan.is_cancelled)
-            .into_iter()
-            .flat_map(|plan| self.moves.part(plan));
-        for change in self.moves.repairs.values().chain(planned.filter(|it| !self.moves.skips(it.partition)))
-        {
+        let planned = self.wanted(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
+        for change in self.moves.repairs.values().chain(planned) {
             let progress = match status(change, metadata, &self.disks) {
                 Status::Over | Status::UnderWay => continue,
                 Status::Measuring | Status::Ready(_) => MoveProgress::Waiting,
@@ -250,6 +264,15 @@ fn cancellation(id: PartitionId, metadata: &Metadata) -> Option<Command> {
     let cancel = Command::CancelReassignment { partition: id, epoch: partition.epoch };
     let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
     may.then_some(cancel)
+}
+
+/// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
+fn exclusion(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Command> {
+    let partition = metadata.partition(id)?;
+    let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
+    let target = partition.replicas.iter().copied().filter(|node| *node != failed && stays(node)).collect();
+    let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };
+    metadata.judge(&start).is_ok().then_some(start)
 }
 
 /// Returns the progress of a plan and the reassignments that may start.

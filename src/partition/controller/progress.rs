@@ -45,7 +45,7 @@ pub(super) struct Moves {
     pub(super) waits_since: Option<Instant>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
     refused: SortedMap<PartitionId, PartitionEpoch>,
-    /// Partitions whose reassignment has failed.
+    /// Partitions whose reassignment has failed, or that a repair has taken over.
     abandoned: BTreeSet<PartitionId>,
 }
 
@@ -110,8 +110,13 @@ impl Moves {
     /// Records that a reassignment has failed. If the partition still has to move, the next search finds another way.
     pub(super) fn abandon(&mut self, id: PartitionId) {
         self.repairs.remove(&id);
+        self.take_from_plan([id]);
+    }
+
+    /// Makes the plan leave out these partitions.
+    pub(super) fn take_from_plan(&mut self, partitions: impl IntoIterator<Item = PartitionId>) {
         if self.plan.is_some() {
-            self.abandoned.insert(id);
+            self.abandoned.extend(partitions);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::partition::metadata::Metadata;
 
 /// Maximum number of partitions that one review compares with their topics.
 const COMPARED_MAX: usize = 1024;
-/// Number of heartbeat intervals between two searches, unless other nodes are being evacuated.
+/// Number of heartbeat intervals between two searches, unless a node, a plan or a replication factor has changed.
 const SEARCHES_EVERY: u32 = 10;
 
 impl Controller {
@@ -25,6 +25,11 @@ impl Controller {
         if self.moves.search == SearchState::Inline {
             self.moves.search = SearchState::Idle;
         }
+    }
+
+    /// Discards the repairs, and looks for new ones in the next review.
+    pub(crate) fn search_soon(&mut self, now: Instant) {
+        self.moves.discard_repairs(now);
     }
 
     /// Returns whether the driver should run a search.
@@ -148,6 +153,7 @@ impl Controller {
 
     fn adopt(&mut self, Repairs { changes, is_plan }: Repairs) {
         self.moves.repairs.clear();
+        self.disks.doubt_nodes();
         if is_plan {
             self.moves.draft = Some(Draft { changes, has_begun: false });
         } else {

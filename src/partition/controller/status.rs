@@ -98,8 +98,11 @@ fn status_of_start(
     let Some(leader) = partition.leader else { return Status::Blocked(MoveObstacle::NoLeader) };
     let added = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
     let obstacle = |node| unavailability(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+    let is_shrinking = target.len() < partition.in_sync.len();
     if let Some(obstacle) = added().find_map(obstacle) {
         Status::Blocked(obstacle)
+    } else if is_shrinking && !target.iter().all(|node| disks.is_alive(*node, metadata)) {
+        Status::Measuring
     } else if added().all(|node| disks.are_known(id, leader, node, metadata)) {
         Status::Ready(target)
     } else {

@@ -164,6 +164,12 @@ impl Partition {
         self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.target)
     }
 
+    /// Returns the replicas that the partition had before its reassignment, or else its replicas.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn settled(&self) -> &[NodeId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.original)
+    }
+
     /// Returns whether keeping only `replicas` is safe for committed records.
     ///
     /// This is the case if one of them has every committed record, or if no replica at all is known to have them.

@@ -52,7 +52,7 @@ impl Replicas {
         self.touched.append(&mut self.postponed);
     }
 
-    /// Returns an estimate of the bytes that a replica takes on disk, and the end of its log.
+    /// Returns a high estimate of the bytes that a replica takes on disk, and the end of its log.
     pub(crate) fn footprint(&self, id: PartitionId) -> Option<(u64, Offset)> {
         let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown. Each has a record, and most have more bytes than their overhead.

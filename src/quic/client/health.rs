@@ -259,7 +259,7 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
     for (_, topic) in metadata.topics() {
         for (partition, record) in (0..).zip(&topic.partitions) {
             under_replicated += usize::from(racks.is_under_replicated(record, topic.spec.replicas));
-            if let Some(Crowding { rack, replicas }) = racks.crowding(&record.replicas) {
+            if let Some(Crowding { rack, replicas }) = racks.crowding(record.settled()) {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }

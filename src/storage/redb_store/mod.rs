@@ -472,7 +472,7 @@ impl Storage for RedbStorage {
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         match task {
-            Upkeep::Scrub | Upkeep::Measure => Ok(UpkeepResult::Declined),
+            Upkeep::Scrub | Upkeep::Measure { .. } => Ok(UpkeepResult::Declined),
             Upkeep::Repair { partition, batches } => self.catch_panic(|| self.repair(*partition, batches)),
         }
     }

@@ -271,14 +271,14 @@ impl Content {
         true
     }
 
-    /// Passes each confirmed record before `end` to `visit`. Returns the first offset at which there is none, if that is before
-    /// `end`.
-    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded)) -> Option<u64> {
+    /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment. Returns the first offset at which
+    /// there is none, if that is before `end`.
+    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded, &[u8])) -> Option<u64> {
         let (mut offset, mut gap) = (HEADER_BYTES, None);
         while offset < end {
             if let Some(decoded) = self.passable(offset).filter(|decoded| decoded.is_confirmed) {
                 offset += record_bytes(decoded.header.length);
-                visit(decoded);
+                visit(decoded, &self.bytes);
             } else {
                 gap.get_or_insert(offset);
                 offset += ALIGNMENT;

@@ -9,7 +9,7 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::index::LogExtent;
-use super::logs::{LocatedChange, PayloadLocation};
+use super::logs::{Fingerprint, PayloadLocation};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -24,7 +24,7 @@ const EMPTY_BYTES: usize = 250;
 /// Maximum size of an empty block in a trailer, with a section of its own, in bytes.
 const STORED_BLOCK_BYTES_MAX: usize = 80;
 /// Maximum size of a [`Packed`], in bytes.
-const PACKED_BYTES_MAX: usize = 48;
+const PACKED_BYTES_MAX: usize = 52;
 
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
@@ -53,8 +53,8 @@ struct Block {
     encoded: Vec<u8>,
 }
 
-/// Number of records, stamp and time of a batch, and the length and offset of its payload.
-type Packed = (u32, Option<Stamp>, WallSeconds, u32, u64);
+/// Number of records, stamp and time of a batch, and the length, offset and fingerprint of its payload.
+type Packed = (u32, Option<Stamp>, WallSeconds, u32, u64, Fingerprint);
 
 impl Heads {
     /// Returns some consecutive batches of a stretch, from the one that contains `from`. Returns none if that one is missing.
@@ -123,9 +123,8 @@ impl Heads {
         Some(Heads { blocks: SortedMap::from([(partition, blocks)]), bytes, ..Heads::default() })
     }
 
-    /// Applies the next change of a log.
-    pub(super) fn note(&mut self, found: &LocatedChange<'_>) {
-        let Some((partition, entry)) = found.batch() else { return };
+    /// Adds the next batch of a log.
+    pub(super) fn note(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>, payload: &[u8]) {
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
         self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
@@ -138,7 +137,8 @@ impl Heads {
         });
         let capacity_before = block.encoded.capacity();
         let length_before = block.encoded.len();
-        codec::encode_into::<Packed>(&(count, stamp, time, length, records.at), &mut block.encoded);
+        let packed: Packed = (count, stamp, time, length, records.at, Fingerprint::of(payload));
+        codec::encode_into(&packed, &mut block.encoded);
         self.bytes += block.encoded.capacity() - capacity_before;
         self.stored_bytes += block.encoded.len() - length_before;
         block.end = entry.end();
@@ -151,10 +151,10 @@ impl Block {
     fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
         let (mut first, mut rest, mut found) = (self.first, &self.encoded[..], Vec::new());
         while first < end.min(self.end) {
-            let ((count, stamp, time, length, at), used) =
+            let ((count, stamp, time, length, at, fingerprint), used) =
                 codec::decode_prefix::<Packed>(rest).expect("it was encoded here");
             let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
-            let records = PayloadLocation { segment, at, length };
+            let records = PayloadLocation { segment, at, length, fingerprint };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
             first = entry.end();
             rest = &rest[used..];

@@ -7,7 +7,7 @@ use super::content::{Content, Fault};
 use super::current::Full;
 use super::folder::AnyFolder;
 use super::heads::Heads;
-use super::logs::LocatedChange;
+use super::logs::PayloadLocation;
 use super::spares::segment_name;
 use crate::base::id::PartitionId;
 use crate::base::sorted_map::SortedMap;
@@ -41,10 +41,10 @@ impl HeadsCache {
         self.forget(segment);
     }
 
-    /// Applies a change of a log that was written to `segment`.
-    pub(super) fn note(&mut self, segment: u64, found: &LocatedChange<'_>) {
-        if let Some((_, heads)) = self.segments.get_mut(&segment) {
-            heads.note(found);
+    /// Adds a batch that was just written.
+    pub(super) fn note(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>, payload: &[u8]) {
+        if let Some((_, heads)) = self.segments.get_mut(&entry.records.segment) {
+            heads.note(partition, entry, payload);
         }
     }
 
@@ -135,12 +135,13 @@ pub(super) fn scan(folder: &dyn AnyFolder, owner: u64, full: &Full) -> io::Resul
 /// Finds the batches in the confirmed records before `end`. Those with a damaged payload become placeholders.
 pub(super) fn scan_content(mut content: Content, end: u64) -> Heads {
     let mut heads = Heads::default();
-    let hole = content.scan(end, |decoded| {
+    let hole = content.scan(end, |decoded, bytes| {
         heads.has_damage |= !decoded.damaged.is_empty();
         for found in decoded.changes() {
             let Some((partition, entry)) = found.batch() else { continue };
             let length = if decoded.has_lost(entry) { 0 } else { entry.length };
-            heads.note(&LocatedChange::Moved(partition, Entry { length, ..entry.clone() }));
+            let payload = bytes.get(entry.records.range()).unwrap_or_default();
+            heads.note(partition, &Entry { length, ..entry.clone() }, payload);
         }
     });
     heads.has_holes = hole.is_some();
@@ -151,24 +152,23 @@ pub(super) fn scan_content(mut content: Content, end: u64) -> Heads {
 
 #[cfg(test)]
 mod tests {
-    use super::super::logs::PayloadLocation;
     use super::*;
     use crate::base::id::{LeaderEpoch, Offset, TopicId};
     use crate::base::time::WallSeconds;
 
     #[test]
     fn cache_stays_within_its_memory_limit() {
-        // The positions of a segment take 762 bytes.
-        let mut heads_cache = HeadsCache::new(2000);
+        // The positions of a segment take 1274 bytes.
+        let mut heads_cache = HeadsCache::new(3000);
         for segment in 1..=5 {
             heads_cache.begin(segment, Heads::default());
             for first in 0..90 {
                 let (first, epoch) = (Offset::new(segment * 90 + first), LeaderEpoch::new(1));
-                let records = PayloadLocation { segment, at: 0, length: 100 };
+                let records = PayloadLocation::new(segment, 0, 100);
                 let entry =
                     Entry { first, epoch, count: 1, stamp: None, time: WallSeconds(1), length: 100, records };
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
-                heads_cache.note(segment, &LocatedChange::Appended(partition, entry));
+                heads_cache.note(partition, &entry, &[]);
             }
         }
         heads_cache.begin(6, Heads::default());

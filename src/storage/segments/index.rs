@@ -14,11 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::logs::{LocatedChange, LogState, PayloadLocation};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
 const BATCH_BYTES: u64 = 64;
+/// Maximum number of parts from which the size of a log is computed.
+const SAMPLED_MAX: usize = 256;
 
 /// Location of all parts of all logs, and the live bytes in each segment.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -144,6 +147,14 @@ impl Index {
         let all = self.logs.get(&partition).map(|log| &log.stretches);
         let place = all.map_or(0, |all| all.partition_point(|stretch| stretch.end <= from));
         all.into_iter().flatten().skip(place).copied()
+    }
+
+    /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its parts.
+    pub(super) fn bytes_of(&self, partition: PartitionId) -> u64 {
+        let Some(Log { stretches, .. }) = self.logs.get(&partition) else { return 0 };
+        let sample = stretches.iter().step_by(stretches.len().div_ceil(SAMPLED_MAX).max(1));
+        let sampled = to_u64(sample.len()).max(1);
+        sample.map(|stretch| stretch.bytes).sum::<u64>() * to_u64(stretches.len()) / sampled
     }
 
     /// Returns the parts of all logs.
@@ -320,7 +331,7 @@ mod tests {
     /// A batch of ten records.
     fn batch(first: u64, segment: u64) -> Entry<PayloadLocation> {
         let (first, epoch) = (Offset::new(first), LeaderEpoch::new(1));
-        let records = PayloadLocation { segment, at: 0, length: 100 };
+        let records = PayloadLocation::new(segment, 0, 100);
         Entry { first, epoch, count: 10, stamp: None, time: WallSeconds(1), length: 100, records }
     }
 

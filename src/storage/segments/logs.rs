@@ -40,9 +40,25 @@ pub(super) struct PayloadLocation {
     pub(super) segment: u64,
     pub(super) at: u64,
     pub(super) length: u32,
+    /// Known only to the [positions](super::heads) of a segment.
+    pub(super) fingerprint: Fingerprint,
+}
+
+/// The first bytes of a payload's checksum. After a lost write, they tell it from an intact old payload in a recycled file.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Fingerprint([u8; 4]);
+
+impl Fingerprint {
+    pub(super) fn of(payload: &[u8]) -> Fingerprint {
+        Fingerprint(payload.first_chunk().copied().unwrap_or_default())
+    }
 }
 
 impl PayloadLocation {
+    pub(super) fn new(segment: u64, at: u64, length: u32) -> PayloadLocation {
+        PayloadLocation { segment, at, length, fingerprint: Fingerprint::default() }
+    }
+
     /// Returns the bytes that the payload takes in its segment.
     pub(super) fn range(&self) -> Range<usize> {
         let [first, end] = [self.at, self.at + u64::from(self.length)].map(usize::try_from);
@@ -143,8 +159,9 @@ impl LogWrites {
         has_payloads
     }
 
-    pub(super) fn batches(&self) -> usize {
-        self.payloads.len()
+    /// Returns the payloads, in the order of their batches.
+    pub(super) fn payloads(&self) -> &[Bytes] {
+        &self.payloads
     }
 
     /// Appends the payloads to `buffer`.
@@ -219,7 +236,7 @@ pub(super) fn found(
     mut at: u64,
 ) -> impl Iterator<Item = LocatedChange<'_>> {
     let mut place = move |length: u32| {
-        let place = PayloadLocation { segment, at, length };
+        let place = PayloadLocation::new(segment, at, length);
         at += u64::from(length);
         place
     };

@@ -221,6 +221,9 @@ impl SegmentLog {
         };
         storage.heads_cache.begin(storage.current.segment.number, found.heads);
         let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
+        if missing.is_some() {
+            storage.snapshots.remove_obsolete().map_err(|error| storage.failed(&error))?;
+        }
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
         let mut logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
@@ -263,7 +266,7 @@ impl SegmentLog {
         if !batch.entries.is_empty() && !is_compacted {
             self.keep_margin()?;
         }
-        let is_begun = self.make_room(writing.batches())?;
+        let is_begun = self.make_room(writing.payloads().len())?;
         if has_seal {
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
         }
@@ -273,9 +276,12 @@ impl SegmentLog {
         self.put_synced()?;
         self.is_confirmed = false;
         let segment = self.current.segment.number;
+        let mut payloads = writing.payloads().iter();
         for found in logs::found(&writing.records, segment, at) {
             self.index.note(&found);
-            self.heads_cache.note(segment, &found);
+            if let Some((partition, entry)) = found.batch() {
+                self.heads_cache.note(partition, entry, payloads.next().expect("each batch has a payload"));
+            }
         }
         if let Record::Batch(change) = &record {
             self.state.note(change);
@@ -474,7 +480,7 @@ impl Storage for SegmentLog {
         let result = match task {
             Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
             Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
-            Upkeep::Measure => self.measure().map(UpkeepResult::Measured),
+            Upkeep::Measure { logs } => self.measure(logs).map(UpkeepResult::Measured),
         };
         result.map_err(|error| self.failed(&error))
     }

@@ -9,7 +9,7 @@ use super::content::read_readable;
 use super::current::Full;
 use super::folder::AnyFile;
 use super::heads::Heads;
-use super::logs::PayloadLocation;
+use super::logs::{Fingerprint, PayloadLocation};
 use super::spares::segment_name;
 use super::{SegmentLog, trailer};
 use crate::base::id::{Offset, PartitionId};
@@ -75,7 +75,7 @@ impl SegmentLog {
             let mut payloads = self.read_payloads(close)?;
             for entry in close {
                 let payload = payloads.split_to(entry.records.range().len());
-                if !records::is_sound(&payload) {
+                if !records::is_sound(&payload) || Fingerprint::of(&payload) != entry.records.fingerprint {
                     return Ok(batches);
                 }
                 batches.push(entry.batch(payload));

@@ -339,7 +339,7 @@ mod tests {
     fn trimmed_part_of_a_moved_batch_leaves_no_epoch_in_an_empty_log() {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let [first, start, end] = [4, 6, 7].map(Offset::new);
-        let records = logs::PayloadLocation { segment: 2, at: 0, length: 100 };
+        let records = logs::PayloadLocation::new(2, 0, 100);
         let (epoch, time) = (LeaderEpoch::new(1), WallSeconds(1));
         let moved = log::Entry { first, epoch, count: 3, stamp: None, time, length: 100, records };
         let mut replay = Replay::default();

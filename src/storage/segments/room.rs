@@ -21,7 +21,7 @@
 //! | log entries since the last snapshot | `raft.snapshot_bytes` (rounded up to a segment), or twice the state if that is larger |
 //! | the active segment and preallocated segments | 9 segments, or 5 more than the log has used between two snapshots, records included, if that is larger |
 //! | snapshots | two |
-//! | the trailer of each segment | about 25 bytes for each batch |
+//! | the trailer of each segment | about 30 bytes for each batch |
 //! | the unused end of each segment | the size of one write, and on average at most half of the segment |
 //!
 //! When the disk fills up, space is reclaimed more aggressively, until at most 1/16 of the retained data plus one
@@ -245,7 +245,6 @@ impl SegmentLog {
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.awaits_room = true;
         self.is_margin_rationed = is_near_margin;
-        self.snapshots.remove_obsolete()?;
         let files = to_u64(RESERVE + 2 - self.spares.count().min(RESERVE));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))

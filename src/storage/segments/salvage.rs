@@ -65,7 +65,7 @@ impl<F: Folder> Salvage<F> {
             let name = salvage.file_name(number);
             match Content::load_readable(&salvage.folder, &name, number, owner_hash(owner)) {
                 Ok(mut content) => {
-                    content.scan(content.length(), |decoded| salvage.apply(decoded));
+                    content.scan(content.length(), |decoded, _| salvage.apply(decoded));
                     has_records |= salvage.serial.is_some();
                     salvage
                         .corrections
@@ -171,7 +171,7 @@ impl<F: Folder> Salvage<F> {
         partition: PartitionId,
         entry: &log::Entry<PayloadLocation>,
     ) -> Result<Batch, StorageError> {
-        let PayloadLocation { segment, at, length } = entry.records;
+        let PayloadLocation { segment, at, length, .. } = entry.records;
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
         file.and_then(|file| read_readable(&file, at, &mut bytes))

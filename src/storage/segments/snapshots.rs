@@ -137,6 +137,8 @@ impl SnapshotFiles {
     }
 
     /// Removes the complete snapshots other than the current one, which otherwise stay until the next save.
+    ///
+    /// No saved snapshot may be waiting for the batch that makes it the current one.
     pub(super) fn remove_obsolete(&self) -> io::Result<()> {
         self.remove_others("snapshot-")
     }

@@ -4,6 +4,7 @@ use std::io;
 
 use super::SegmentLog;
 use super::spares::RESERVE;
+use crate::base::id::PartitionId;
 use crate::base::primitives::to_u64;
 use crate::partition::upkeep::{Capacity, Shortage, Space};
 
@@ -11,8 +12,8 @@ use crate::partition::upkeep::{Capacity, Shortage, Space};
 const MEASUREMENTS_PER_SEGMENT: u64 = 4;
 
 impl SegmentLog {
-    /// Measures the space for records. The error is that of a write.
-    pub(super) fn measure(&mut self) -> io::Result<Space> {
+    /// Measures the space for records, and the sizes of these `logs`. The error is that of a write.
+    pub(super) fn measure(&mut self, logs: &[PartitionId]) -> io::Result<Space> {
         self.is_measured = true;
         // The file of the next segment is created when half of this one is used.
         let lacks_next = self.files() <= to_u64(self.reserve()) && self.current.end > self.current.length / 2;
@@ -25,8 +26,15 @@ impl SegmentLog {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
             None => self.left_in_segment().saturating_sub(2 * self.margin()).max(1),
         };
-        let step_bytes = self.segment_bytes / MEASUREMENTS_PER_SEGMENT;
-        Ok(Space { writable_bytes, step_bytes, capacity: self.capacity(), shortage })
+        // All of them may come in one write, and one that exceeds a segment cannot use the spare files.
+        let largest_file = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
+        Ok(Space {
+            writable_bytes: writable_bytes.min(largest_file.max(self.segment_bytes / 2)),
+            step_bytes: self.segment_bytes / MEASUREMENTS_PER_SEGMENT,
+            capacity: self.capacity(),
+            shortage,
+            sizes: logs.iter().map(|log| (*log, self.index.bytes_of(*log))).collect(),
+        })
     }
 
     fn capacity(&self) -> Option<Capacity> {

@@ -113,10 +113,12 @@ impl SegmentLog {
             }
         };
         let mut heads = Heads::default();
-        let gap = content.scan(full.end, |decoded| {
+        let gap = content.scan(full.end, |decoded, bytes| {
             heads.has_damage |= !decoded.damaged.is_empty();
             for found in decoded.changes() {
-                heads.note(&found);
+                if let Some((partition, entry)) = found.batch() {
+                    heads.note(partition, entry, bytes.get(entry.records.range()).unwrap_or_default());
+                }
             }
         });
         heads.corrections = content.corrections;

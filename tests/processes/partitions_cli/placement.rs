@@ -18,7 +18,7 @@ fn topic_gets_its_factor_after_a_restart_and_after_each_change() {
     nodes.run(3);
     nodes.until(&["topic", "describe", "orders"], 1, |topic| looks(topic).1 == 12);
 
-    for (replicas, refusal) in [("1", "add `--min-in-sync 1`"), ("4", "4 replicas")] {
+    for (replicas, refusal) in [("1", "add `--min-in-sync 1`"), ("4", "needs 4 nodes")] {
         let refused = nodes.operate(&["topic", "configure", "orders", "--replicas", replicas], 2);
         assert!(!refused.status.success() && text(&refused.stderr).contains(refusal), "{refused:?}");
     }

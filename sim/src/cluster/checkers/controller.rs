@@ -12,6 +12,7 @@ use rivven_cluster::raft::{Indexes, Position};
 use rivven_cluster::session::Ordered;
 use rivven_cluster::sorted_map::SortedMap;
 
+use super::placement::is_crowded;
 use super::{Rule, Verdict, broken};
 
 /// Number of recent commands that are compared.
@@ -29,10 +30,12 @@ pub struct Controller {
     /// Epoch in which each node was last unfenced.
     epochs: SortedMap<NodeId, NodeEpoch>,
     recent: VecDeque<(Position, Command)>,
-    /// Changes of the active plan whose partitions nothing has touched yet.
+    /// Changes of the active plan whose partitions nothing has touched yet, and in whose way no node has been.
     untouched: SortedMap<PartitionId, Change>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
+    /// Nodes whose disks were ever short of room. A plan leaves out the copies to them.
+    pub(super) cramped: BTreeSet<u64>,
 }
 
 impl Controller {
@@ -141,13 +144,19 @@ impl Controller {
             (Command::FinishPlan { plan }, true) => {
                 let mut left = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
-                    !self.rejected.contains(&change.partition) && can_start(change, metadata)
+                    let mut added = change.to.iter().filter(|node| !change.from.contains(node));
+                    !self.rejected.contains(&change.partition)
+                        && !added.any(|node| self.cramped.contains(&node.value()))
+                        && can_start(change, metadata)
                 };
                 if let Some(change) = left.find(is_due) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
             (_, _) => {}
+        }
+        if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
+            self.untouched.retain(|_, change| can_start(change, metadata));
         }
         Ok(())
     }
@@ -175,5 +184,6 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
             && record.replicas == change.from
             && change.from != change.to
             && change.to.iter().all(is_available)
+            && (is_crowded(metadata, &change.from) || !is_crowded(metadata, &change.to))
     })
 }

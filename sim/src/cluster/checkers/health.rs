@@ -75,7 +75,7 @@ pub(super) fn lacking(metadata: &Metadata) -> Option<String> {
         let wanted = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
         record.leader.is_none()
             || record.in_sync.len() < wanted.max(record.replicas.len())
-            || super::placement::is_crowded(metadata, record)
+            || super::placement::is_crowded(metadata, &record.replicas)
     })?;
     Some(format!("{id} lacks a copy: {record:?}"))
 }

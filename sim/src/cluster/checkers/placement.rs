@@ -3,7 +3,7 @@
 //! The spread is judged by trying every exchange of one replica, independently of the code that it checks.
 
 use rivven_cluster::id::{NodeId, PartitionId};
-use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition};
+use rivven_cluster::partition::metadata::{Metadata, NodeState};
 
 /// Describes a partition that a move could bring closer to its topic. `has_room` says whether it fits on a node.
 ///
@@ -18,14 +18,17 @@ pub(crate) fn misplacement(
         if record.reassignment.is_some() || !record.replicas.iter().all(is_settled) {
             return None;
         }
-        let free: Vec<NodeId> = free_nodes(metadata, record).filter(|node| has_room(id, *node)).collect();
+        let free: Vec<NodeId> =
+            free_nodes(metadata, &record.replicas).filter(|node| has_room(id, *node)).collect();
         let count = record.replicas.len();
         let factor = usize::from(spec.replicas);
         let what = if count > factor {
             "has too many replicas"
         } else if count < factor && !free.is_empty() && count + free.len() >= usize::from(spec.min_in_sync) {
             "lacks a replica"
-        } else if count == factor && free.iter().any(|node| improves_spread(metadata, record, *node)) {
+        } else if count == factor
+            && free.iter().any(|node| improves_spread(metadata, &record.replicas, *node))
+        {
             "could span more racks"
         } else {
             return None;
@@ -35,13 +38,13 @@ pub(crate) fn misplacement(
 }
 
 /// Checks whether a partition could span more racks, whatever the room of the nodes.
-pub(super) fn is_crowded(metadata: &Metadata, record: &Partition) -> bool {
-    free_nodes(metadata, record).any(|node| improves_spread(metadata, record, node))
+pub(super) fn is_crowded(metadata: &Metadata, replicas: &[NodeId]) -> bool {
+    free_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
 }
 
-fn free_nodes(metadata: &Metadata, record: &Partition) -> impl Iterator<Item = NodeId> {
+fn free_nodes(metadata: &Metadata, replicas: &[NodeId]) -> impl Iterator<Item = NodeId> {
     let nodes = metadata.nodes().map(|(node, _)| node);
-    nodes.filter(|node| takes_replicas(metadata, *node) && !record.replicas.contains(node))
+    nodes.filter(|node| takes_replicas(metadata, *node) && !replicas.contains(node))
 }
 
 fn takes_replicas(metadata: &Metadata, node: NodeId) -> bool {
@@ -49,15 +52,15 @@ fn takes_replicas(metadata: &Metadata, node: NodeId) -> bool {
 }
 
 /// Checks whether fewer pairs of replicas share a rack if `node` takes the place of one of them.
-fn improves_spread(metadata: &Metadata, record: &Partition, node: NodeId) -> bool {
+fn improves_spread(metadata: &Metadata, replicas: &[NodeId], node: NodeId) -> bool {
     let pairs = |replicas: &[NodeId]| {
         let racks: Vec<&String> =
             replicas.iter().filter_map(|node| metadata.node(*node)?.rack.as_ref()).collect();
         racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count() - 1).sum::<usize>()
     };
-    (0..record.replicas.len()).any(|place| {
-        let mut exchanged = record.replicas.clone();
+    (0..replicas.len()).any(|place| {
+        let mut exchanged = replicas.to_vec();
         exchanged[place] = node;
-        pairs(&exchanged) < pairs(&record.replicas)
+        pairs(&exchanged) < pairs(replicas)
     })
 }

@@ -97,6 +97,7 @@ impl Cluster {
             return;
         }
         self.narrate(format_args!("node {node} starts"));
+        self.rules.down.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };

@@ -6,7 +6,7 @@
 //!
 //! - *After the faults end, each partition reaches its factor and its best spread, if the disks allow it, and then nothing moves.*
 //! - No node halts, however many records are produced.
-//! - A move fills no disk, and blocks no write.
+//! - A move fills no disk, blocks no write, and prefers no replica on a node that is down.
 //! - Every replica in the ISR has all acknowledged records.
 
 mod cluster;

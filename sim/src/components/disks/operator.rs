@@ -5,7 +5,7 @@ use std::time::Duration;
 use rivven_cluster::id::{NodeId, PartitionId, TopicId};
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::partition::metadata::{
-    Command, FEATURE_LEVEL, NodeState, Partition, Recovery, TopicSpec,
+    Command, FEATURE_LEVEL, NodeState, Partition, Recovery, Topic, TopicSpec,
 };
 use rivven_cluster::partition::planning;
 use rivven_cluster::partition::records::{self, Record};
@@ -137,6 +137,13 @@ fn change_factor(cluster: &mut Cluster) {
     let Some(topic) = draw_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
     let replicas = *pick(&mut cluster.draws, &[1, 2, 3, 4, 5]);
+    let has_surplus =
+        |topic: &Topic| topic.partitions.iter().any(|it| it.replicas.len() > topic.spec.replicas.into());
+    if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
+        let mut down = cluster.nodes();
+        down.retain(|node| !cluster.processes.running.contains_key(node));
+        cluster.rules.down.extend(down);
+    }
     ask_leader(cluster, Request::set_replication_factor(topic, version, replicas));
 }
 

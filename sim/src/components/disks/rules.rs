@@ -24,6 +24,8 @@ pub(super) struct Rules {
     pub(super) full: BTreeSet<NodeId>,
     /// Nodes whose disks only moves have filled lately: they were in sync when one began, and no record was produced since.
     only_moves: BTreeSet<NodeId>,
+    /// Nodes that have been down since before any partition had a replica too many.
+    pub(super) down: BTreeSet<NodeId>,
     /// Whether the last record is so old that the controller knows of it.
     pub(super) is_quiet: bool,
 }
@@ -53,6 +55,10 @@ impl Rules {
 
     fn note_move(&mut self, before: &Partition, after: &Partition) {
         self.moves += 1;
+        if before.reassignment.is_none() && after.replicas.len() < before.in_sync.len() {
+            let kept = after.replicas.iter().find(|node| self.down.contains(node));
+            assert_eq!(kept, None, "a partition has dropped a replica in favor of a node that is down");
+        }
         let original = before.reassignment.as_ref().map_or(&before.replicas, |moves| &moves.original);
         if after.reassignment.is_none() {
             let racks = |replicas: &[NodeId]| {

@@ -60,7 +60,7 @@ impl Storage for Disk {
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
-        if *task == Upkeep::Measure {
+        if matches!(task, Upkeep::Measure { .. }) {
             return Ok(UpkeepResult::Declined);
         }
         let Upkeep::Repair { partition, batches } = task else {

@@ -221,7 +221,7 @@ async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &Topic
     if *replicas != before.replicas {
         let minimum = after.min_in_sync;
         eprintln!(
-            "note: `plan show` lists the moves to {replicas} replicas; writes need {minimum} in sync (`--min-in-sync`)"
+            "note: `plan show` lists the moves to a factor of {replicas}; writes need {minimum} in sync (`--min-in-sync`)"
         );
     }
     Ok(())

@@ -90,6 +90,12 @@ impl Control {
         }
     }
 
+    pub(in crate::node) fn note_factor_change(&mut self, cx: &Context) {
+        if let Some(controller) = &mut self.controller {
+            controller.search_soon(cx.now);
+        }
+    }
+
     /// Answers a question about the moves of the controller.
     pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
         match &self.controller {

@@ -130,7 +130,7 @@ impl Repair {
 
     /// Returns whether the store has a task of the scrub or the repair.
     pub(in crate::node) fn is_running(&self) -> bool {
-        self.running.is_some() && self.task.is_none()
+        self.running.is_some()
     }
 
     /// Handles that the disk cannot read the record at an offset.

@@ -68,7 +68,7 @@ impl World {
             for node in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
                 let result = match self.cluster.nodes.get_mut(&node).unwrap().poll_upkeep() {
                     None => continue,
-                    Some(Upkeep::Scrub | Upkeep::Measure) => UpkeepResult::Declined,
+                    Some(Upkeep::Scrub | Upkeep::Measure { .. }) => UpkeepResult::Declined,
                     Some(Upkeep::Repair { batches, .. }) => {
                         let is_repaired =
                             |(_, at): &mut (_, Offset)| batches.iter().any(|it| it.first == *at);

@@ -194,6 +194,9 @@ impl World {
     /// Responds to the queries of a controller that is connected to the disks. A copy has no records until it is in sync.
     fn report_disks(&mut self) {
         for (node, query) in self.controller.take_disk_queries() {
+            if !self.processes[&node.value()].speaks {
+                continue;
+            }
             let partitions = self.metadata.all_partitions();
             let used_bytes = SIZE * to_u64(partitions.filter(|(_, it)| it.in_sync.contains(&node)).count());
             let free_bytes = self.processes[&node.value()].capacity.saturating_sub(used_bytes);

@@ -30,6 +30,7 @@ fn in_racks(racks: &str) -> World {
 fn set_factor(world: &mut World, replicas: u16) {
     let (topic, record) = world.metadata.topic_named("t").unwrap();
     world.metadata.set_factor(FactorChange { topic, version: record.version, replicas });
+    world.controller.search_soon(world.now);
 }
 
 fn additions(world: &World) -> usize {
@@ -255,4 +256,68 @@ fn new_partitions_with_more_replicas_than_racks_span_all_racks() {
     let nodes = planning::nodes(&world.metadata, |_| false);
     let changes = planning::rebalance(&world.metadata, &nodes).unwrap().changes;
     assert!(changes.iter().all(|change| change.to.contains(&id(7))), "a rebalance keeps them there");
+}
+
+#[test]
+fn plan_ends_when_the_repairs_disagree_with_it() {
+    let changes: [fn(&mut World); 3] = [
+        |world| world.restart(5),
+        |world| set_factor(world, 2),
+        |world| {
+            let seen = world.metadata.node(id(1)).unwrap().changed;
+            world.execute(Command::SetDraining { node: id(1), seen, is_draining: true }).unwrap();
+        },
+    ];
+    for change in changes {
+        let mut world = in_racks("aabbc");
+        world.create("t", 200);
+        world.die(5);
+        while world.holds(5) > 100 {
+            world.pass(SECOND);
+        }
+        assert!(world.metadata.plan().is_some());
+        change(&mut world);
+        world.pass(SECOND * 400);
+        assert_eq!((world.metadata.plan(), progress(&world), crowded(&world)), (None, Vec::new(), 0));
+    }
+}
+
+#[test]
+fn failed_copy_ends_although_its_move_cannot_be_reverted() {
+    let mut world = in_racks("abc");
+    world.copies = false;
+    let spec = TopicSpec::for_test("t", 1, 1);
+    world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1)]] }).unwrap();
+    set_factor(&mut world, 3);
+    let topic = world.partitions()[0].0.topic;
+    let raise =
+        Command::ConfigureTopic { topic, version: 2, min_in_sync: Some(2), recovery: None, retention: None };
+    world.execute(raise).unwrap();
+    world.pass(SECOND * 5);
+    let (partition, record) = world.partitions().remove(0);
+    let epoch = |node| world.metadata.node(id(node)).unwrap().epoch;
+    let alteration = Alteration {
+        partition,
+        leader: id(1),
+        node_epoch: epoch(1),
+        leader_epoch: record.leader_epoch,
+        epoch: record.epoch,
+        in_sync: vec![(id(1), epoch(1)), (id(2), epoch(2))],
+        is_recovered: false,
+        voids_earlier: false,
+    };
+    world.execute(Command::AlterPartition(alteration)).unwrap();
+    world.process(3).capacity = SIZE / 2;
+    world.pass(SECOND * 5);
+    assert_eq!(world.partitions()[0].1.replicas, [id(1), id(2)]);
+}
+
+#[test]
+fn lower_factor_keeps_no_replica_on_a_node_that_has_just_crashed() {
+    let mut world = in_racks("abc");
+    world.create("t", 6);
+    world.die(3);
+    set_factor(&mut world, 2);
+    world.pass(SECOND * 20);
+    assert_eq!([1, 2, 3].map(|node| world.holds(node)), [6, 6, 0]);
 }

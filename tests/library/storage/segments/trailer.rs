@@ -94,3 +94,21 @@ fn segment_without_an_intact_trailer_is_scanned() {
         assert!(cost_of_reading(folder.path()) > SEGMENT_BYTES / 2, "{range:?}");
     }
 }
+
+/// Where the disk has lost a write, a recycled file can hold an old one with the same layout.
+#[test]
+fn intact_payload_of_another_batch_is_not_served() {
+    let folder = interleaved_log();
+    let path = folder.path().join("log-0000000000000001");
+    let mut bytes = fs::read(&path).unwrap();
+    let [lost, next, end] = [3, 4, 5].map(|number| {
+        let payload = small(number).records;
+        bytes.windows(payload.len()).position(|found| *found == payload).unwrap()
+    });
+    bytes.copy_within(next..end, lost);
+    bytes[lost - 500..lost].fill(0);
+    let mut store = resume(folder.path());
+    fs::write(&path, bytes).unwrap();
+    let read = Read { partition: partition(0), from: Offset::new(3), until: Offset::new(4), bytes: 1 << 20 };
+    assert!(store.read(&read).is_err());
+}

@@ -64,6 +64,11 @@ impl Checkers {
         self.suspects.insert(node);
     }
 
+    /// Records that the disk of `node` is short of room.
+    pub(crate) fn lacks_room(&mut self, node: u64) {
+        self.controller.cramped.insert(node);
+    }
+
     /// Records that records of `node` have decayed.
     pub fn has_decayed(&mut self, node: u64) {
         self.decayed.insert(node);

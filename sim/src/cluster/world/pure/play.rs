@@ -68,6 +68,7 @@ impl<A: Application> World<A> {
             Fault::DiskFills { node } => {
                 let room = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
                 self.host(*node).disk.limit(Some(room));
+                self.checkers.lacks_room(self.roster.id(*node));
             }
             Fault::DiskWiped { node } => {
                 self.host(*node).is_off = true;
