@@ -252,7 +252,7 @@ impl Core<'_> {
                 return self.state.proposals.push(&self.cx, id, submitted);
             }
             (false, Err(rejection)) => rejection,
-            (true, _) if self.state.leadership.has_rival() => Rejection::HandingOver,
+            (true, _) if self.state.leadership.is_resigning(&self.cx) => Rejection::HandingOver,
             (true, _) => Rejection::DiskFull,
         };
         let reply = self.cx.reject(rejection);

@@ -11,7 +11,7 @@ use super::SegmentLog;
 use super::current::SegmentCompaction;
 use super::logs::LogWrites;
 use crate::base::id::Offset;
-use crate::base::primitives::saturating_u32;
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time::WallSeconds;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
@@ -32,7 +32,9 @@ impl SegmentLog {
         if !self.is_moving() {
             return Ok(false);
         }
-        let (mut moved, mut bytes) = (LogWrites::default(), MOVED_AT_A_TIME);
+        let mut moved = LogWrites::default();
+        // A write that exceeds a segment needs a new file, for which a full disk has no room.
+        let mut bytes = MOVED_AT_A_TIME.min(to_usize(self.segment_bytes / 2));
         while bytes > 0
             && let Some((partition, mut from)) = self.mover.left.pop_front()
         {

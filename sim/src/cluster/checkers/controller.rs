@@ -141,12 +141,19 @@ impl Controller {
                 self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
             }
             (Command::CancelPlan { .. }, true) => self.untouched.clear(),
+            (Command::CancelReassignment { partition, .. }, true) => {
+                // No copy starts for a while where one has failed.
+                let mut changes = metadata.plan().into_iter().flat_map(|plan| &plan.changes);
+                if let Some(failed) = changes.find(|change| change.partition == *partition) {
+                    self.untouched
+                        .retain(|_, change| added(change).all(|node| !added(failed).any(|it| it == node)));
+                }
+            }
             (Command::FinishPlan { plan }, true) => {
                 let mut left = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
-                    let mut added = change.to.iter().filter(|node| !change.from.contains(node));
                     !self.rejected.contains(&change.partition)
-                        && !added.any(|node| self.cramped.contains(&node.value()))
+                        && !added(change).any(|node| self.cramped.contains(&node.value()))
                         && can_start(change, metadata)
                 };
                 if let Some(change) = left.find(is_due) {
@@ -171,6 +178,10 @@ fn judge_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
             broken(Rule::Features, format!("the level is raised before node {node} has registered"))
         }
     }
+}
+
+fn added(change: &Change) -> impl Iterator<Item = NodeId> {
+    change.to.iter().copied().filter(|node| !change.from.contains(node))
 }
 
 /// Checks that a change is still to be made, and that nothing is in its way.

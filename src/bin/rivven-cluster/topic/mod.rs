@@ -199,6 +199,18 @@ async fn offsets(
     Ok((manager, all))
 }
 
+async fn create(manager: &PartitionManager, new: NewTopic) -> Result<TopicId, PartitionError> {
+    match manager.create_topic(new.clone()).await {
+        // Nodes that have just been started are active in a moment.
+        Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, .. }))
+            if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(replicas.into())).await.is_ok() =>
+        {
+            manager.create_topic(new).await
+        }
+        done => done,
+    }
+}
+
 /// Changes the settings of a topic in an order that never puts its minimum ISR size above its replication factor.
 async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &TopicSpec) -> Result<(), Failure> {
     let TopicSpec { name, replicas, min_in_sync, retention, .. } = after;
@@ -240,15 +252,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 retention: Retention { bytes: keep.keep_bytes, seconds: keep.keep_seconds },
                 ..NewTopic::new(name, *partitions)
             };
-            let id = match manager.create_topic(new.clone()).await {
-                // Nodes that have just been started are active in a moment.
-                Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, .. }))
-                    if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(replicas.into())).await.is_ok() =>
-                {
-                    manager.create_topic(new).await?
-                }
-                done => done?,
-            };
+            let id = create(&manager, new).await?;
             println!("topic {name} exists, with the id {id}");
             client.close();
         }

@@ -65,11 +65,7 @@ impl<A: Application> World<A> {
                     self.checkers.expect_divergence();
                 }
             }
-            Fault::DiskFills { node } => {
-                let room = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
-                self.host(*node).disk.limit(Some(room));
-                self.checkers.lacks_room(self.roster.id(*node));
-            }
+            Fault::DiskFills { node } => self.limit_disk(*node, window),
             Fault::DiskWiped { node } => {
                 self.host(*node).is_off = true;
                 self.end_process(*node, Cut::Killed);
@@ -117,6 +113,12 @@ impl<A: Application> World<A> {
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
             _ => self.begin_operation(place, &window.fault),
         }
+    }
+
+    fn limit_disk(&mut self, node: u64, window: &Window) {
+        let room = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
+        self.host(node).disk.limit(Some(room));
+        self.checkers.lacks_room(self.roster.id(node));
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]

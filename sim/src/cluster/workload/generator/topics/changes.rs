@@ -56,14 +56,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
             configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
         }
         Command::AddPartitions { topic, .. } => extend(actor, manager, topic).await?,
-        Command::DeleteTopic { topic } => {
-            let name = name_of(manager, topic)?;
-            let deleted = served(actor, manager.delete_topic(&name)).await?;
-            actor.claim(meanwhile, deleted, move |deleted, state| {
-                let is_gone = matches!(deleted, Ok(()) | Err(PartitionError::TopicUnknown(_)));
-                Some(is_gone && state.topics.named(&name).is_none())
-            });
-        }
+        Command::DeleteTopic { topic } => delete(actor, manager, topic).await?,
         Command::SetDraining { node, is_draining, .. } => {
             actor.call(manager.set_draining(node, is_draining)).await.ok()?;
             actor.claim(meanwhile, node, move |node, state| {
@@ -245,6 +238,17 @@ async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -
             }
             Err(_) => false,
         })
+    });
+    Some(())
+}
+
+async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
+    let name = name_of(manager, id)?;
+    let meanwhile = actor.meanwhile();
+    let deleted = served(actor, manager.delete_topic(&name)).await?;
+    actor.claim(meanwhile, deleted, move |deleted, state| {
+        let is_gone = matches!(deleted, Ok(()) | Err(PartitionError::TopicUnknown(_)));
+        Some(is_gone && state.topics.named(&name).is_none())
     });
     Some(())
 }
