@@ -252,11 +252,18 @@ impl Core<'_> {
                 return self.state.proposals.push(&self.cx, id, submitted);
             }
             (false, Err(rejection)) => rejection,
-            (true, _) if self.state.leadership.is_resigning(&self.cx) => Rejection::HandingOver,
+            (true, _) if self.state.leadership.has_rival() || self.hands_over_full_log() => {
+                Rejection::HandingOver
+            }
             (true, _) => Rejection::DiskFull,
         };
         let reply = self.cx.reject(rejection);
         self.state.proposals.answer(&mut self.cx, id, reply);
+    }
+
+    /// Checks whether a leader without room for its log is transferring the leadership. Its successor may have room.
+    fn hands_over_full_log(&self) -> bool {
+        self.state.snapshots.lacks_room() && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 
     /// Checks whether an empty command may renew its session. A follower leaves that to the leader.

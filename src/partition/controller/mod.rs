@@ -339,8 +339,10 @@ impl Controller {
                 self.fences.push_back(now);
             }
         }
-        if let (Command::FenceNode { .. } | Command::UnfenceNode { .. }, Ok(Outcome::Changed)) =
-            (command, answer)
+        if let (
+            Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. },
+            Ok(Outcome::Changed),
+        ) = (command, answer)
         {
             self.moves.searches_at = now;
         }

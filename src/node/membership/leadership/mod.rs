@@ -111,9 +111,9 @@ impl Leadership {
         self.reviews_at = cx.now;
     }
 
-    /// Returns whether this leader transfers its leadership, or is about to.
-    pub(in crate::node) fn is_resigning(&self, cx: &Context) -> bool {
-        !self.rivals.is_empty() || cx.raft.as_ref().is_some_and(raft::Raft::is_handing_over)
+    /// Returns whether this leader is about to resign.
+    pub(in crate::node) fn has_rival(&self) -> bool {
+        !self.rivals.is_empty()
     }
 
     /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued` commands wait here.
