@@ -2,14 +2,16 @@
 
 use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::controller::{Move, MoveList};
-use rivven_cluster::partition::metadata::{ActivePlan, Metadata};
+use rivven_cluster::partition::metadata::{ActivePlan, Metadata, NodeState};
 use rivven_cluster::partition::planner::steps::Schedule;
 use rivven_cluster::partition::planner::{Certificate, Change, Plan, PlanNode, Proof};
-use rivven_cluster::quic::ClientError;
+use rivven_cluster::quic::{Client, ClientError, PartitionManager};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::access::{Access, id, ids};
 use crate::output::{Failure, print_json};
+use crate::topic::NODES_COME_WITHIN;
 
 /// Preview, start and cancel a rebalance of partition replicas.
 #[derive(clap::Args)]
@@ -92,6 +94,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
         }
         Action::Start { access } => {
             let (client, manager) = access.as_operator().partitions().await?;
+            wait_for_new_nodes(&client, &manager).await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
                 None => println!("nothing to move: a new plan would change no partition"),
@@ -116,6 +119,22 @@ fn extra(text: &str) -> Result<PlanNode, Failure> {
     let number =
         number.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
     Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(number)?) })
+}
+
+/// Gives the members that have just joined the time to become active, so that the plan includes them.
+async fn wait_for_new_nodes(client: &Client, manager: &PartitionManager) -> Result<(), Failure> {
+    let members = client.members().await?.members;
+    let expected = manager.with_metadata(|metadata| {
+        let is_expected = |node| {
+            metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
+                || metadata.partitions_of(node).next().is_none()
+        };
+        members.iter().filter(|member| is_expected(member.node)).count()
+    });
+    if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(expected)).await.is_err() {
+        eprintln!("note: the plan leaves out the members that are not active; see `node list`");
+    }
+    Ok(())
 }
 
 fn describe(plan: ActivePlan, schedule: Schedule) -> Active {

@@ -112,6 +112,7 @@ impl Core<'_> {
     /// Reports that such a change was applied. Clients cannot replay it, so they fetch the metadata again.
     pub(super) fn note_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
+        cx.note_work(cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len()));
         state.watchers.restart(cx);
         state.control.note_factor_change(cx);
         cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });

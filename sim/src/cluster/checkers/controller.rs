@@ -34,8 +34,8 @@ pub struct Controller {
     untouched: SortedMap<PartitionId, Change>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
-    /// Nodes whose disks were ever short of room. A plan leaves out the copies to them.
-    pub(super) cramped: BTreeSet<u64>,
+    /// Nodes that were removed, or whose disks were ever short of room. A plan leaves out the copies to them.
+    pub(super) unsuitable: BTreeSet<u64>,
 }
 
 impl Controller {
@@ -153,7 +153,7 @@ impl Controller {
                 let mut left = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
                     !self.rejected.contains(&change.partition)
-                        && !added(change).any(|node| self.cramped.contains(&node.value()))
+                        && !added(change).any(|node| self.unsuitable.contains(&node.value()))
                         && can_start(change, metadata)
                 };
                 if let Some(change) = left.find(is_due) {

@@ -175,7 +175,7 @@ struct Extent {
 /// Maximum time to wait for the offsets of a partition.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Maximum time that the creation of a topic waits for enough active nodes.
-const NODES_COME_WITHIN: Duration = Duration::from_secs(10);
+pub const NODES_COME_WITHIN: Duration = Duration::from_secs(10);
 
 /// Asks the leaders of all partitions for their offsets, in parallel.
 async fn offsets(

@@ -66,7 +66,7 @@ impl Checkers {
 
     /// Records that the disk of `node` is short of room.
     pub(crate) fn lacks_room(&mut self, node: u64) {
-        self.controller.cramped.insert(node);
+        self.controller.unsuitable.insert(node);
     }
 
     /// Records that records of `node` have decayed.

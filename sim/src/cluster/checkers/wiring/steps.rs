@@ -88,6 +88,9 @@ impl Checkers {
             }
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 self.records.ordered(&ordered.deltas);
+                self.controller
+                    .unsuitable
+                    .extend(self.committed.members().removed().iter().map(|it| it.value()));
                 let verdict = self.controller.ordered(&ordered, state);
                 self.judge(Rule::Efficiency, verdict);
                 self.placed(&ordered.deltas);
