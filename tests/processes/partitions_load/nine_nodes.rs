@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_cluster::client::{GroupConsumer, GroupSettings};
 use rivven_cluster::id::NodeId;
-use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::quic::PartitionManager;
 
 use super::{Load, PARTITIONING, TOPIC};
@@ -48,7 +48,8 @@ fn cluster_grows_to_nine_nodes_loses_one_and_restarts_without_a_failed_write() {
     until("health", || nodes.operate(&["health"], 1).status.success().then_some(()));
 
     nodes.kill(5);
-    until("the failover", || load.manager.with_metadata(|it| !it.is_active(id(5))).then_some(()));
+    let is_fenced = |metadata: &Metadata| metadata.node(id(5)).unwrap().state == NodeState::Fenced;
+    until("the failover", || load.manager.with_metadata(is_fenced).then_some(()));
     nodes.run(5);
     settle(&load, "the return", |_| true);
 
