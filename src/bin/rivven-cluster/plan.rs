@@ -1,6 +1,8 @@
 //! `plan`: shows, starts and cancels plans that move replicas between nodes.
 
-use rivven_cluster::id::PartitionId;
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::controller::{Move, MoveList};
 use rivven_cluster::partition::metadata::{ActivePlan, Metadata, NodeState};
 use rivven_cluster::partition::planner::steps::Schedule;
@@ -121,18 +123,18 @@ fn extra(text: &str) -> Result<PlanNode, Failure> {
     Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(number)?) })
 }
 
-/// Gives the members that have just joined the time to become active, so that the plan includes them.
+/// Gives the nodes that have just joined the time to become active, so that the plan includes them.
 async fn wait_for_new_nodes(client: &Client, manager: &PartitionManager) -> Result<(), Failure> {
-    let members = client.members().await?.members;
+    let health = client.cluster_health().await?;
+    let members = health.members.iter().map(|member| member.node);
+    let nodes: BTreeSet<NodeId> = members.chain(health.pending_joins.iter().map(|join| join.node)).collect();
     let expected = manager.with_metadata(|metadata| {
-        let is_expected = |node| {
-            metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
-                || metadata.partitions_of(node).next().is_none()
-        };
-        members.iter().filter(|member| is_expected(member.node)).count()
+        let is_active = |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
+        let is_empty = |node| metadata.partitions_of(node).next().is_none();
+        nodes.into_iter().filter(|node| is_active(*node) || is_empty(*node)).count()
     });
     if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(expected)).await.is_err() {
-        eprintln!("note: the plan leaves out the members that are not active; see `node list`");
+        eprintln!("note: the plan leaves out the nodes that are not active; see `node list`");
     }
     Ok(())
 }
