@@ -125,9 +125,11 @@ fn extra(text: &str) -> Result<PlanNode, Failure> {
 
 /// Gives the nodes that have just joined the time to become active, so that the plan includes them.
 async fn wait_for_new_nodes(client: &Client, manager: &PartitionManager) -> Result<(), Failure> {
-    let health = client.cluster_health().await?;
-    let members = health.members.iter().map(|member| member.node);
-    let nodes: BTreeSet<NodeId> = members.chain(health.pending_joins.iter().map(|join| join.node)).collect();
+    // A join that completes meanwhile is in the second list.
+    let joins = client.cluster_health().await?.pending_joins;
+    let members = client.members().await?.members;
+    let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();
+    nodes.extend(members.iter().map(|member| member.node));
     let expected = manager.with_metadata(|metadata| {
         let is_active = |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
         let is_empty = |node| metadata.partitions_of(node).next().is_none();
