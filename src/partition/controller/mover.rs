@@ -270,7 +270,12 @@ fn cancellation(id: PartitionId, metadata: &Metadata) -> Option<Command> {
 fn exclusion(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
-    let target = partition.replicas.iter().copied().filter(|node| *node != failed && stays(node)).collect();
+    let mut target = partition.replicas.clone();
+    target.retain(|node| *node != failed && stays(node));
+    let are_active = partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
+    if !are_active || target.len() < usize::from(metadata.topic(id.topic)?.spec.min_in_sync) {
+        return None;
+    }
     let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };
     metadata.judge(&start).is_ok().then_some(start)
 }

@@ -273,6 +273,14 @@ impl SimFolder {
         lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
     }
 
+    /// Lifts that limit for one action.
+    pub(crate) fn without_limit<T>(&self, action: impl FnOnce() -> T) -> T {
+        let capacity = lock(&self.space).capacity.take();
+        let result = action();
+        lock(&self.space).capacity = capacity;
+        result
+    }
+
     /// Returns the number of the segment that a log writes to.
     pub(crate) fn current_segment(&self) -> Option<u64> {
         let number = |name: &String| u64::from_str_radix(name.strip_prefix("log-")?, 16).ok();

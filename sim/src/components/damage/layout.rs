@@ -20,7 +20,9 @@ pub(super) fn names(disk: &SimFolder, prefix: &str) -> Vec<String> {
 
 pub(super) fn overwrite(disk: &SimFolder, name: &str, at: usize, bytes: &[u8]) {
     let mut file = disk.attach().open(name).expect("the file exists");
-    file.write(to_u64(at), bytes).and_then(|()| file.sync()).expect("the file does not grow");
+    // Damage needs no room, also where the file has a hole.
+    let written = disk.without_limit(|| file.write(to_u64(at), bytes));
+    written.and_then(|()| file.sync()).expect("the disk is sound");
     disk.settle();
 }
 
