@@ -273,7 +273,8 @@ fn exclusion(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Com
     let mut target = partition.replicas.clone();
     target.retain(|node| *node != failed && stays(node));
     let are_active = partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
-    if !are_active || target.len() < usize::from(metadata.topic(id.topic)?.spec.min_in_sync) {
+    let is_enough = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
+    if !(are_active && is_enough && partition.keeps_everything(&target)) {
         return None;
     }
     let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };
