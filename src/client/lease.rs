@@ -50,7 +50,7 @@ impl LeaseTime {
         self.renewed + self.lifetime / RENEWALS
     }
 
-    /// Returns the timeout for one renewal, after which the client tries another node.
+    /// Returns the time after which the client also sends a renewal to another node. A late answer still counts.
     #[must_use]
     pub fn patience(&self) -> Duration {
         self.lifetime / RENEWALS

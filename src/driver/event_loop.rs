@@ -3,7 +3,6 @@
 //! All nodes over QUIC run the same instance of it, in which the node and its observers are a trait object.
 
 use core::ops::ControlFlow;
-use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -13,6 +12,7 @@ use tokio::time::timeout;
 use super::audit::AuditLog;
 use super::demand::Demand;
 use super::executor::STOP_TIMEOUT;
+use super::first::first_of;
 use super::handle::reject;
 use super::observed::ObservedNode;
 use super::timer::{Due, Timer};
@@ -146,7 +146,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
-                result = finished(&mut self.jobs) => self.handle(result)?,
+                result = first_of(&mut self.jobs) => self.handle(result)?,
                 inbound = next(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.receive(inbound)?;
@@ -287,20 +287,6 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
         Some(input) = inputs.recv() => Some(input),
         inbound = inbox.recv() => inbound,
     }
-}
-
-/// Waits for the first running job to finish; forever if there is none.
-async fn finished(jobs: &mut Vec<PendingInput>) -> Input {
-    let first = |context: &mut Context<'_>| {
-        let done = jobs.iter_mut().enumerate().find_map(|(index, job)| match job.as_mut().poll(context) {
-            Poll::Ready(input) => Some((index, input)),
-            Poll::Pending => None,
-        });
-        let Some((index, input)) = done else { return Poll::Pending };
-        drop(jobs.swap_remove(index));
-        Poll::Ready(input)
-    };
-    core::future::poll_fn(first).await
 }
 
 fn into_input(done: Completion) -> Input {

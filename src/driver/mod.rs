@@ -37,6 +37,7 @@ mod disk;
 mod error;
 pub(crate) mod event_loop;
 mod executor;
+mod first;
 mod handle;
 mod log;
 pub mod meter;
@@ -68,7 +69,7 @@ pub use self::runtime::run_dedicated;
 pub use self::storage_thread::Completion;
 pub use self::transport::{Dropped, Transport};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::{clock::is_clock_paused, executor::run_blocking};
+pub(crate) use self::{clock::is_clock_paused, executor::run_blocking, first::first_of};
 pub use crate::storage::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use crate::storage::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
 #[doc(hidden)]

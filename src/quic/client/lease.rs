@@ -12,6 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::lifecycle::Stage;
+use crate::driver::first_of;
 use crate::node::Rejection;
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
@@ -126,15 +127,19 @@ impl Client {
 /// Renews a session until it is lost.
 async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
     let client = session.client();
+    // A slow renewal stays in flight beside the next one, which may be just as slow.
+    let mut renewals = Vec::new();
     while let Some(until) = session.time().until().filter(|until| client.now() < *until) {
         // Each command of the session renews it, too.
         let time = session.time();
         if client.now() < time.due() {
+            renewals.clear();
             sleep_until(client.wake_at(time.due())).await;
             continue;
         }
         let deadline = client.wake_at(until.min(client.now() + time.patience()));
-        match timeout_at(deadline, session.renew_lease()).await {
+        renewals.push(Box::pin(session.renew_lease()));
+        match timeout_at(deadline, first_of(&mut renewals)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(PAUSE).await,

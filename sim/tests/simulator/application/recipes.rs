@@ -265,3 +265,17 @@ fn deleting_the_key_of_a_lock_does_not_fence_its_holder() {
     let result = scripted().try_run(async |world| write_under_a_broken_lock(world, Break::DeleteKey).await);
     assert_says(&result.expect_err("the session is still open"), &["the successor is overwritten"]);
 }
+
+#[test]
+fn lease_survives_renewals_that_take_longer_than_a_quarter_of_its_ttl() {
+    let late = json!({ "id": 1, "begins": 0, "ends": 20_000, "fault": { "delay": { "most": 120 } } });
+    let plan = json!({ "format": 1, "seed": 0, "hosts": 3, "faults": [late] });
+    Simulation::new(3).replay(&plan.to_string()).run(async |world| {
+        let lease = start_cluster(&world).await?.lease(seconds(1)).await?;
+        tokio::select! {
+            biased;
+            () = lease.lost() => Err("the lease is lost".into()),
+            () = world.random_faults(seconds(20)) => Ok(()),
+        }
+    });
+}

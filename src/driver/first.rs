@@ -1,0 +1,19 @@
+//! Waits for the first of a few futures.
+
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::task::Poll;
+
+/// Waits until one of the futures is ready, removes it, and returns its output. Waits forever if there is none.
+pub(crate) async fn first_of<F: Future + ?Sized>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
+    poll_fn(|context| {
+        for index in 0..futures.len() {
+            if let Poll::Ready(output) = futures[index].as_mut().poll(context) {
+                drop(futures.swap_remove(index));
+                return Poll::Ready(output);
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
