@@ -39,7 +39,12 @@ impl<A: Application> World<A> {
         let last = backup.restore_to(&folder.attach(), open)?.last;
         drop(machine);
         let machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
-        let mut storage = open(folder.attach())?;
+        // A node starts without verifying its records. They must be intact unless the backup has reported a gap.
+        let mut storage = if report.gaps.is_empty() {
+            open(folder.attach())?
+        } else {
+            SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, drop)?
+        };
         let (durable, mut logs) = (storage.recover()?, Logs::default());
         for (partition, log) in durable.logs.iter() {
             logs.change(partition, &What::Restart(log.start()));
