@@ -9,7 +9,7 @@ use std::time::Duration;
 use rivven_cluster::driver::{Owner, SegmentStorage, SystemFolder};
 use rivven_cluster::formation::{FormationState, Refusal};
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Caller, Config, Integrity, Partitioning, Reply, Request, Status};
+use rivven_cluster::node::{Caller, Config, Integrity, NotReady, Partitioning, Reply, Request, Status};
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::{
     Client, Consumer, NewTopic, PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy,
@@ -182,4 +182,31 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
         SegmentStorage::open(folder, &owner, 0).expect("a full read finds no damage");
         assert!(!names(&cluster.data_dir(node)).iter().any(|name| name.starts_with("damaged")));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_ready_returns_if_no_replica_has_the_records_that_a_node_lacks() {
+    let (mut cluster, client) = found(|config| {
+        let mut partitioning = Partitioning::default();
+        partitioning.replicas.tail_bytes = 0;
+        config.partitioning = Some(partitioning);
+    })
+    .await;
+    let partitions = PartitionManager::open(client, PartitionSettings::default());
+    let partitions = Arc::new(partitions.await.expect("it opens"));
+    partitions.wait_for_nodes(3).await;
+    partitions.create_topic(NewTopic::new("orders", 1)).await.expect("it is created");
+    cluster.stop(3).await.expect("it stops");
+    let producer = Producer::new(partitions, "orders", ProducerSettings::default());
+    for offset in 0..3 {
+        producer.send(Record { key: None, value: value(offset).into() }).await.expect("it is written");
+    }
+    for node in [1, 2] {
+        decay(&cluster.data_dir(node), 1);
+    }
+
+    cluster.restart(3).await.expect("it starts");
+    let node = cluster.node(3);
+    tokio::time::timeout(LONG_PATIENCE, node.wait_ready()).await.expect("in time").expect("it runs");
+    assert_eq!(node.health().await.expect("it runs").ready, Err(NotReady::CopyStalled(1)));
 }

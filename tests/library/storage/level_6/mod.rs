@@ -15,6 +15,7 @@
 mod key_value;
 mod lineage;
 mod notes;
+mod segments;
 mod state_on_disk;
 
 use std::fs::{self, File};
