@@ -95,13 +95,13 @@ impl Replicas {
                 hosted.parked.remove(&from);
                 self.windows.forget(from, id);
                 // Deletions may move the start again within each round trip, so the records follow the restart at once.
+                let restarted = Fetch { at: hosted.replica.log().start, ..fetch };
                 if takes_records
                     && fetch.last_epoch.is_none()
                     && hosted.replica.view().supports(from, EXCHANGES)
+                    && !self.windows.has_queued_copies(from, id, &restarted)
                 {
-                    hosted
-                        .parked
-                        .insert(from, Parked::new(Fetch { at: hosted.replica.log().start, ..fetch }));
+                    hosted.parked.insert(from, Parked::new(restarted));
                 }
                 match self.restart_for(id, &fetched) {
                     Some(restart) => self.send(from, Traffic::Restart(restart)),

@@ -223,9 +223,9 @@ impl Windows {
         if arrived > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
 
-    /// Defers a fetch if too many copies of its records may still occupy the link. Returns `false` if it need not wait.
-    pub(super) fn defer(&mut self, node: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
-        let Some(follower) = self.followers.get_mut(&node) else { return false };
+    /// Returns whether too many copies of the records for a fetch may still occupy the link.
+    pub(super) fn has_queued_copies(&self, node: NodeId, partition: PartitionId, fetch: &Fetch) -> bool {
+        let Some(follower) = self.followers.get(&node) else { return false };
         let is_queued_copy = |earlier: &&Abandoned| {
             earlier.fetch.session == fetch.session
                 && earlier.fetch.leader_epoch < fetch.leader_epoch
@@ -233,13 +233,19 @@ impl Windows {
                 && earlier.last.number > follower.last_acknowledged
                 && earlier.last.probe > follower.echoed
         };
-        let copies = follower.abandoned.get(&partition).into_iter().flatten().filter(is_queued_copy).count();
-        if copies < COPIES_MAX {
+        follower.abandoned.get(&partition).into_iter().flatten().filter(is_queued_copy).count() >= COPIES_MAX
+    }
+
+    /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns `false` if it need not wait.
+    pub(super) fn defer(&mut self, node: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
+        let waits = self.has_queued_copies(node, partition, &fetch);
+        let Some(follower) = self.followers.get_mut(&node) else { return false };
+        if waits {
+            follower.deferred.insert(partition, fetch);
+        } else {
             follower.deferred.remove(&partition);
-            return false;
         }
-        follower.deferred.insert(partition, fetch);
-        true
+        waits
     }
 
     /// Returns the next probe of the leader with this session.
