@@ -129,6 +129,7 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
     let client = session.client();
     // A slow renewal stays in flight beside the next one, which may be just as slow.
     let mut renewals = Vec::new();
+    let mut repeats_at = client.now();
     while let Some(until) = session.time().until().filter(|until| client.now() < *until) {
         // Each command of the session renews it, too.
         let time = session.time();
@@ -137,9 +138,11 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
             sleep_until(client.wake_at(time.due())).await;
             continue;
         }
-        let deadline = client.wake_at(until.min(client.now() + time.patience()));
-        renewals.push(Box::pin(session.renew_lease()));
-        match timeout_at(deadline, first_of(&mut renewals)).await {
+        if renewals.is_empty() || repeats_at <= client.now() {
+            renewals.push(Box::pin(session.renew_lease()));
+            repeats_at = client.now() + time.patience();
+        }
+        match timeout_at(client.wake_at(until.min(repeats_at)), first_of(&mut renewals)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(PAUSE).await,

@@ -271,11 +271,16 @@ fn lease_survives_renewals_that_take_longer_than_a_quarter_of_its_ttl() {
     let late = json!({ "id": 1, "begins": 0, "ends": 20_000, "fault": { "delay": { "most": 120 } } });
     let plan = json!({ "format": 1, "seed": 0, "hosts": 3, "faults": [late] });
     Simulation::new(3).replay(&plan.to_string()).run(async |world| {
-        let lease = start_cluster(&world).await?.lease(seconds(1)).await?;
+        let client = start_cluster(&world).await?;
+        let lease = client.lease(seconds(1)).await?;
+        let before = client.metadata().await?.0.value();
         tokio::select! {
             biased;
-            () = lease.lost() => Err("the lease is lost".into()),
-            () = world.random_faults(seconds(20)) => Ok(()),
+            () = lease.lost() => return Err("the lease is lost".into()),
+            () = world.random_faults(seconds(20)) => {}
         }
+        let entries = client.metadata().await?.0.value() - before;
+        assert!(entries < 100, "{entries} entries, instead of about four in each TTL");
+        Ok(())
     });
 }
