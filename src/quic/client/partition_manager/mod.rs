@@ -711,7 +711,8 @@ impl PartitionManager {
         }
     }
 
-    /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone.
+    /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone, or the
+    /// replication factor has changed.
     async fn order_planned(
         &self,
         client: &Client,
@@ -722,8 +723,9 @@ impl PartitionManager {
             attempt += 1;
             let command = self.with_metadata(&plan)?;
             match self.order(client, command).await {
-                Err(PartitionError::Refused(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)))
-                    if attempt < ATTEMPTS => {}
+                Err(PartitionError::Refused(
+                    Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_) | Refusal::Assignment { .. },
+                )) if attempt < ATTEMPTS => {}
                 done => return done,
             }
         }
