@@ -72,8 +72,7 @@ pub(in crate::node) struct Repair {
     /// Batches that wait until the store has completed its task.
     copy: Option<(Source, Vec<Batch>)>,
     running: Option<Running>,
-    /// The running task, until the driver takes it.
-    #[serde(skip)]
+    /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
     task: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
     reads: SortedMap<NodeId, (u64, RepairRequest)>,
