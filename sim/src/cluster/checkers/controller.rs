@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use rivven_cluster::id::{LogIndex, NodeEpoch, NodeId, PartitionId, Term, Token};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::{
-    Alteration, Command, Delta, FenceReason, Metadata, NodeState, Outcome,
+    Alteration, Command, Delta, FenceReason, Metadata, NodeState, Outcome, Partition,
 };
 use rivven_cluster::partition::planner::Change;
 use rivven_cluster::raft::{Indexes, Position};
@@ -32,6 +32,8 @@ pub struct Controller {
     recent: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions nothing has touched yet, and in whose way no node has been.
     untouched: SortedMap<PartitionId, Change>,
+    /// The nodes that are being added to each partition.
+    adding: SortedMap<PartitionId, Vec<NodeId>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
     /// Nodes that were removed, or whose disks were ever short of room. A plan leaves out the copies to them.
@@ -143,11 +145,8 @@ impl Controller {
             (Command::CancelPlan { .. }, true) => self.untouched.clear(),
             (Command::CancelReassignment { partition, .. }, true) => {
                 // No copy starts for a while where one has failed.
-                let mut changes = metadata.plan().into_iter().flat_map(|plan| &plan.changes);
-                if let Some(failed) = changes.find(|change| change.partition == *partition) {
-                    self.untouched
-                        .retain(|_, change| added(change).all(|node| !added(failed).any(|it| it == node)));
-                }
+                let failed = self.adding.get(partition).map_or(&[][..], Vec::as_slice);
+                self.untouched.retain(|_, change| !added(change).any(|node| failed.contains(&node)));
             }
             (Command::FinishPlan { plan }, true) => {
                 let mut left = core::mem::take(&mut self.untouched).into_values();
@@ -161,6 +160,12 @@ impl Controller {
                 }
             }
             (_, _) => {}
+        }
+        for delta in &ordered.deltas {
+            if let Delta::Partition(id) = delta {
+                let adding = metadata.partition(*id).into_iter().flat_map(Partition::adding);
+                self.adding.insert(*id, adding.collect());
+            }
         }
         if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
             self.untouched.retain(|_, change| can_start(change, metadata));
