@@ -14,6 +14,7 @@ use crate::partition::replica::io::Answer;
 use crate::partition::replicas::io::Message as Records;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use crate::partition::retention::Retention;
+use crate::wire::codec;
 
 /// Three nodes with one partition, which has six batches of one record.
 struct World {
@@ -214,4 +215,11 @@ fn copy_that_reaches_into_the_next_leader_epoch_is_not_part_of_the_log() {
     assert_eq!(replica.log().durable, Offset::new(7));
     assert!(is_part_of(&last, replica));
     assert!(!is_part_of(&Batch { count: 2, ..last }, replica));
+}
+
+#[test]
+fn image_keeps_a_task_that_the_driver_has_not_taken() {
+    let repair = Repair { running: Some(Running::Scrub), task: Some(Upkeep::Scrub), ..Repair::default() };
+    let mut image: Repair = codec::decode_state(&codec::encode(&repair)).unwrap();
+    assert_eq!(image.take_task(None), Some(Upkeep::Scrub));
 }

@@ -152,3 +152,35 @@ fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
         assert!(world.step(), "the follower catches up");
     }
 }
+
+#[test]
+fn records_follow_a_restart_only_while_the_link_has_fewer_than_two_copies() {
+    let mut world = World::with_batches();
+    world.features = exchange::EXCHANGES;
+    world.crash(3);
+    world.restart(3);
+    world.delete(6, 2);
+    world.produce(1, 0, &["kept"]);
+    world.run();
+    world.hosts.get_mut(&id(3)).unwrap().is_up = false;
+    let partition = world.partition(0);
+    let session = world.metadata.node(id(3)).unwrap().epoch;
+    let has_records = |(_, to, message): &(NodeId, NodeId, Message)| {
+        let Message::Fetched(deliveries) = message else { return false };
+        *to == id(3) && deliveries.iter().any(|delivery| !delivery.records.is_empty())
+    };
+    for is_expected in [true, true, false] {
+        for leader in [2, 1] {
+            world.elect(0, leader);
+            world.run();
+        }
+        let leader_epoch = world.metadata.partition(partition).unwrap().leader_epoch;
+        let at = Offset::default();
+        let fetch = Fetch { session, leader_epoch, at, last_epoch: None, knows: (at, at) };
+        let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+        leader.handle_message(world.now, id(3), Message::Fetch(vec![(partition, fetch)]));
+        world.drain(id(1));
+        assert_eq!(world.messages.iter().any(has_records), is_expected, "in epoch {leader_epoch}");
+        world.restarts.clear();
+    }
+}
