@@ -132,7 +132,7 @@ impl Disks {
                 self.copies.insert((*id, node), known.unwrap_or(new));
             }
         }
-        self.pauses.retain(|_, until| now < *until);
+        self.pauses.retain(|(_, target), until| now < *until && metadata.is_active(*target));
     }
 
     /// Queues a query for each active node, about the copies and the partitions that wait to move.
@@ -234,7 +234,7 @@ impl Disks {
         }
     }
 
-    /// Starts no copy from `source` to `target` before `until`.
+    /// Starts no copy from `source` to `target` before `until`, unless `target` restarts or is fenced meanwhile.
     pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant) {
         self.pauses.insert((source, target), until);
     }

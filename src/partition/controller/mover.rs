@@ -93,7 +93,6 @@ impl Controller {
             let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
                 && !is_damaged
-                && metadata.is_active(target)
             {
                 self.disks.pause(source, target, now + self.settings.plan_patience);
             }

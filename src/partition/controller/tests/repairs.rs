@@ -136,6 +136,22 @@ fn copy_is_canceled_when_its_target_fills_up() {
 }
 
 #[test]
+fn failed_copy_starts_again_as_soon_as_its_target_has_restarted() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    let target = (1..=4).find(|node| world.holds(*node) == 0).unwrap();
+    world.copies = false;
+    set_factor(&mut world, 4);
+    world.pass(SECOND * 70);
+    assert_eq!(progress(&world), [MoveProgress::Blocked(MoveObstacle::CopyFailed(id(target)))]);
+    world.die(target);
+    world.pass(SECOND * 15);
+    world.restart(target);
+    world.pass(SECOND * 15);
+    assert_eq!(starts(&world), 2);
+}
+
+#[test]
 fn stalled_copy_is_canceled_and_another_node_gets_the_replica() {
     let mut world = in_racks("abcde");
     world.create("t", 1);
