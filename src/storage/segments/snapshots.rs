@@ -27,7 +27,7 @@ const HEADER_BYTES: usize = 16;
 /// Number of bytes that one step of the scrub verifies.
 const CHECKED_BYTES: u64 = 16 * 1024 * 1024;
 /// Name of a file that is not complete yet.
-const UNFINISHED: &str = "snapshot.new";
+pub(super) const UNFINISHED: &str = "snapshot.new";
 
 /// Name of an empty file that says that there was no room for the last snapshot. The next snapshot removes it.
 const NO_ROOM: &str = "snapshot.full";
@@ -144,6 +144,15 @@ impl SnapshotFiles {
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        let result = self.write_freeing_spares(snapshot);
+        if result.is_err() {
+            // Whatever the cause, a node that has been full waits for a report of room before it tries again.
+            lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
+        }
+        result
+    }
+
+    fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let failed = match self.write(snapshot) {
                 Ok(()) => return Ok(()),
@@ -155,7 +164,6 @@ impl SnapshotFiles {
             if !self.spares.give_up_one(&*self.folder).map_err(|error| self.failed(&error))? {
                 // The space of the unfinished file is free again, so there is room for an empty one.
                 self.remove_others("snapshot").map_err(|error| self.failed(&error))?;
-                lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
                 self.folder.create(NO_ROOM).map_err(|error| self.failed(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
@@ -249,6 +257,6 @@ pub(super) struct NamedSnapshots {
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) saved: Option<Position>,
-    /// Length of the last snapshot, if the disk had no room for it and has not been found to have any since.
+    /// Length of the last snapshot, if it has failed and the disk has not been found to have room for it since.
     pub(super) lacking_bytes: Option<u64>,
 }

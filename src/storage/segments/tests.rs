@@ -368,3 +368,11 @@ fn interrupted_rotation_does_not_hide_the_loss_of_all_records() {
     store.folder.remove(&segment_name(1)).unwrap();
     assert_damaged(&directory, "missing");
 }
+
+#[test]
+fn room_is_reported_once_after_a_snapshot_that_has_failed_for_another_reason() {
+    let (directory, mut store) = booted();
+    fs::create_dir(directory.path().join(snapshots::UNFINISHED)).unwrap();
+    assert!(store.save(&snapshot()).is_err());
+    assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
+}
