@@ -36,8 +36,10 @@ pub struct Controller {
     adding: SortedMap<PartitionId, Vec<NodeId>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
-    /// Nodes that were removed, or whose disks were ever short of room. A plan leaves out the copies to them.
+    /// Nodes that were removed, suspended or short of room. A plan leaves out the copies to them.
     pub(super) unsuitable: BTreeSet<u64>,
+    /// Applied index of each node.
+    pub(super) applied: SortedMap<u64, LogIndex>,
 }
 
 impl Controller {
@@ -131,6 +133,13 @@ impl Controller {
         }
     }
 
+    /// Returns whether the leader of a partition has applied the creation of its topic. Until then it has nothing to copy.
+    fn is_known_to_leader(&self, id: PartitionId, metadata: &Metadata) -> bool {
+        let leader = metadata.partition(id).and_then(|partition| partition.leader);
+        let applied = leader.and_then(|leader| self.applied.get(&leader.value()));
+        applied.is_none_or(|applied| applied.value() >= id.topic.value())
+    }
+
     fn judge_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
@@ -154,6 +163,7 @@ impl Controller {
                     !self.rejected.contains(&change.partition)
                         && !added(change).any(|node| self.unsuitable.contains(&node.value()))
                         && can_start(change, metadata)
+                        && self.is_known_to_leader(change.partition, metadata)
                 };
                 if let Some(change) = left.find(is_due) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));

@@ -56,6 +56,7 @@ impl Checkers {
         let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
         self.note(verdict);
         self.access.settled(node, indexes.commit, indexes.applied);
+        self.controller.applied.insert(node, indexes.applied);
         for at in self.committed.take_news() {
             self.count(Rule::Committed);
             if matches!(self.copies.content(at), Some(Content::Change(_))) {
@@ -88,9 +89,9 @@ impl Checkers {
             }
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 self.records.ordered(&ordered.deltas);
-                self.controller
-                    .unsuitable
-                    .extend(self.committed.members().removed().iter().map(|it| it.value()));
+                let members = self.committed.members();
+                let absent = members.removed().iter().chain(members.suspended().keys());
+                self.controller.unsuitable.extend(absent.map(|node| node.value()));
                 let verdict = self.controller.ordered(&ordered, state);
                 self.judge(Rule::Efficiency, verdict);
                 self.placed(&ordered.deltas);
