@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::moves::{MoveObstacle, MoveProgress};
-use crate::base::id::{NodeId, Offset, PartitionId};
+use crate::base::id::{LogIndex, NodeId, Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{Metadata, Partition, RECONCILED};
@@ -75,8 +75,15 @@ pub(super) struct Disks {
     sources: SortedMap<PartitionId, (LogReport, Instant)>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), Copy>,
-    /// Time until which no copy starts from one node to another, because the last one has failed.
-    pauses: SortedMap<(NodeId, NodeId), Instant>,
+    /// Pairs of a source and a target between which no copy starts, because the last one has failed.
+    pauses: SortedMap<(NodeId, NodeId), Pause>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Pause {
+    until: Instant,
+    /// Last change of the target's record. The next one, such as a restart, ends the pause.
+    changed: Option<LogIndex>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -132,7 +139,9 @@ impl Disks {
                 self.copies.insert((*id, node), known.unwrap_or(new));
             }
         }
-        self.pauses.retain(|(_, target), until| now < *until && metadata.is_active(*target));
+        self.pauses.retain(|(_, target), pause| {
+            now < pause.until && pause.changed == last_change(*target, metadata)
+        });
     }
 
     /// Queues a query for each active node, about the copies and the partitions that wait to move.
@@ -235,8 +244,8 @@ impl Disks {
     }
 
     /// Starts no copy from `source` to `target` before `until`, unless `target` restarts or is fenced meanwhile.
-    pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant) {
-        self.pauses.insert((source, target), until);
+    pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
+        self.pauses.insert((source, target), Pause { until, changed: last_change(target, metadata) });
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
@@ -293,4 +302,8 @@ impl Disks {
         let is_earlier = metadata.node(node).is_some_and(|record| record.features < RECONCILED);
         !self.is_connected || (is_earlier && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
     }
+}
+
+fn last_change(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
+    metadata.node(node).map(|record| record.changed)
 }

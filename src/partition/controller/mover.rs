@@ -94,7 +94,7 @@ impl Controller {
             if let Some(source) = partition.leader
                 && !is_damaged
             {
-                self.disks.pause(source, target, now + self.settings.plan_patience);
+                self.disks.pause(source, target, now + self.settings.plan_patience, metadata);
             }
             self.moves.abandon(*id);
             commands.push(cancel);

@@ -145,7 +145,6 @@ fn failed_copy_starts_again_as_soon_as_its_target_has_restarted() {
     world.pass(SECOND * 70);
     assert_eq!(progress(&world), [MoveProgress::Blocked(MoveObstacle::CopyFailed(id(target)))]);
     world.die(target);
-    world.pass(SECOND * 15);
     world.restart(target);
     world.pass(SECOND * 15);
     assert_eq!(starts(&world), 2);
