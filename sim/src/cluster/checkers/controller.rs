@@ -32,12 +32,14 @@ pub struct Controller {
     recent: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions nothing has touched yet, and in whose way no node has been.
     untouched: SortedMap<PartitionId, Change>,
-    /// The nodes that are being added to each partition.
-    adding: SortedMap<PartitionId, Vec<NodeId>>,
+    /// The source and the target of each copy in progress.
+    copies: SortedMap<PartitionId, Vec<(Option<NodeId>, NodeId)>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
-    /// Nodes that were removed, suspended or short of room. A plan leaves out the copies to them.
+    /// Nodes that were removed, or whose disks were ever short of room. A plan leaves out the copies to them.
     pub(super) unsuitable: BTreeSet<u64>,
+    /// Members that are suspended now. The same holds for them.
+    pub(super) suspended: BTreeSet<NodeId>,
     /// Applied index of each node.
     pub(super) applied: SortedMap<u64, LogIndex>,
 }
@@ -135,9 +137,19 @@ impl Controller {
 
     /// Returns whether the leader of a partition has applied the creation of its topic. Until then it has nothing to copy.
     fn is_known_to_leader(&self, id: PartitionId, metadata: &Metadata) -> bool {
-        let leader = metadata.partition(id).and_then(|partition| partition.leader);
-        let applied = leader.and_then(|leader| self.applied.get(&leader.value()));
+        let applied = leader_of(id, metadata).and_then(|leader| self.applied.get(&leader.value()));
         applied.is_none_or(|applied| applied.value() >= id.topic.value())
+    }
+
+    /// Handles a command that may have ended copies of a partition. No copy starts for a while between the same nodes.
+    fn note_failed_copies(&mut self, id: PartitionId, metadata: &Metadata) {
+        for (source, target) in self.copies.remove(&id).unwrap_or_default() {
+            if metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target)) {
+                self.untouched.retain(|other, change| {
+                    leader_of(*other, metadata) != source || added(change).all(|node| node != target)
+                });
+            }
+        }
     }
 
     fn judge_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
@@ -152,18 +164,18 @@ impl Controller {
                 self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
             }
             (Command::CancelPlan { .. }, true) => self.untouched.clear(),
-            (Command::CancelReassignment { partition, .. }, true) => {
-                // No copy starts for a while where one has failed.
-                let failed = self.adding.get(partition).map_or(&[][..], Vec::as_slice);
-                self.untouched.retain(|_, change| !added(change).any(|node| failed.contains(&node)));
-            }
+            (
+                Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. },
+                true,
+            ) => self.note_failed_copies(*partition, metadata),
             (Command::FinishPlan { plan }, true) => {
                 let mut left = core::mem::take(&mut self.untouched).into_values();
                 let is_due = |change: &Change| {
                     !self.rejected.contains(&change.partition)
                         && !added(change).any(|node| self.unsuitable.contains(&node.value()))
                         && can_start(change, metadata)
-                        && self.is_known_to_leader(change.partition, metadata)
+                        && (added(change).next().is_none()
+                            || self.is_known_to_leader(change.partition, metadata))
                 };
                 if let Some(change) = left.find(is_due) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
@@ -173,10 +185,12 @@ impl Controller {
         }
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {
-                let adding = metadata.partition(*id).into_iter().flat_map(Partition::adding);
-                self.adding.insert(*id, adding.collect());
+                let source = leader_of(*id, metadata);
+                let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
+                self.copies.insert(*id, targets.map(|target| (source, target)).collect());
             }
         }
+        self.untouched.retain(|_, change| !added(change).any(|node| self.suspended.contains(&node)));
         if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
             self.untouched.retain(|_, change| can_start(change, metadata));
         }
@@ -212,4 +226,8 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
             && change.to.iter().all(is_available)
             && (is_crowded(metadata, &change.from) || !is_crowded(metadata, &change.to))
     })
+}
+
+fn leader_of(id: PartitionId, metadata: &Metadata) -> Option<NodeId> {
+    metadata.partition(id)?.leader
 }

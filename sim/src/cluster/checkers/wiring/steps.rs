@@ -90,8 +90,8 @@ impl Checkers {
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 self.records.ordered(&ordered.deltas);
                 let members = self.committed.members();
-                let absent = members.removed().iter().chain(members.suspended().keys());
-                self.controller.unsuitable.extend(absent.map(|node| node.value()));
+                self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
+                self.controller.suspended = members.suspended().keys().copied().collect();
                 let verdict = self.controller.ordered(&ordered, state);
                 self.judge(Rule::Efficiency, verdict);
                 self.placed(&ordered.deltas);
