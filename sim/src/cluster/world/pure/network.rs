@@ -48,6 +48,9 @@ impl<A: Application> World<A> {
             self.leave(path, self.now, parcel);
             return true;
         }
+        // An earlier release has the flow control of its time, which this tree cannot change.
+        let is_released =
+            path.0 != 0 && self.host(path.0).process.as_ref().is_some_and(|process| process.node().is_none());
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits, parcel) {
             Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
@@ -59,7 +62,9 @@ impl<A: Application> World<A> {
                 let shuffles = |window: &Window| {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
-                if let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles)) {
+                if !is_released
+                    && let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles))
+                {
                     let to = if path.1 == 0 { "the clients".to_owned() } else { format!("host {}", path.1) };
                     self.checkers.broken(Rule::Efficiency, format!("from host {} to {to}, {what}", path.0));
                 }
