@@ -205,6 +205,10 @@ impl PartitionCall {
     fn over(&self, unanswered: Unanswered) -> Unanswered {
         let why = match &unanswered {
             Unanswered::Refused(error) => error.to_string(),
+            // Its own text says that nothing was changed.
+            Unanswered::Failed(PartitionError::Client(ClientError::Closed)) => {
+                "the client is closed, or its node has shut down".to_owned()
+            }
             Unanswered::Failed(error) => error.to_string(),
             Unanswered::TooLate(_) | Unanswered::Unknown(_) => return unanswered,
         };
@@ -338,6 +342,16 @@ mod tests {
         let mut call = batch(None);
         let outcome = answered(&mut call, PartitionRequestError::Deposed);
         assert!(matches!(outcome, Some(Err(Unanswered::Unknown(_)))));
+    }
+
+    #[test]
+    fn closed_client_does_not_claim_that_a_possibly_written_batch_has_changed_nothing() {
+        let mut call = batch(Some(Stamp { producer: ProducerId::new(1), sequence: 0 }));
+        assert_eq!(answered(&mut call, PartitionRequestError::Deposed), None);
+        let Some(Unanswered::Unknown(reason)) = call.not_sent(ClientError::Closed.into()) else {
+            panic!("the first attempt may have written it");
+        };
+        assert!(!reason.contains("nothing was changed"), "{reason}");
     }
 
     #[test]
