@@ -108,18 +108,19 @@ impl DiskSpace {
         self.is_awaited = false;
         let (to, query) = self.query.take()?;
         let sizes = core::mem::take(&mut self.sizes);
+        // A node that has yet to apply the creation of a partition reports it as empty, so that no move waits for its size.
         let log = |id: PartitionId| {
-            let (estimate, end) = replicas.footprint(id)?;
-            let is_damaged = repair.has_damage(id, replicas.replica(id)?.log().start..end);
-            Some(LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged })
+            let (estimate, end) = replicas.footprint(id).unwrap_or_default();
+            let is_damaged =
+                replicas.replica(id).is_some_and(|it| repair.has_damage(id, it.log().start..end));
+            LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged }
         };
-        let missing =
-            query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
+        let missing = query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).bytes));
         let report = DiskReport {
             asked_at: query.asked_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing.fold(0, u64::saturating_add),
-            logs: query.partitions().filter_map(|id| Some((id, log(id)?))).collect(),
+            logs: query.partitions().map(|id| (id, log(id))).collect(),
         };
         Some((to, report))
     }
@@ -131,4 +132,22 @@ impl Part for DiskSpace {
     }
 
     fn handle_timeout(&mut self, _: &mut Context) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::TopicId;
+    use crate::partition::replicas::Settings;
+
+    #[test]
+    fn partition_whose_creation_is_not_applied_yet_is_reported_as_empty() {
+        let node = NodeId::new(1).unwrap();
+        let partition = PartitionId { topic: TopicId::new(9), number: 0 };
+        let replicas = Replicas::start(node, Settings::default(), Vec::new());
+        let mut space = DiskSpace::default();
+        space.handle_query(node, DiskQuery { led: vec![partition], ..DiskQuery::default() });
+        let (_, report) = space.take_report(&replicas, &Repair::default(), false).unwrap();
+        assert_eq!(report.logs, [(partition, LogReport::default())]);
+    }
 }

@@ -40,8 +40,6 @@ pub struct Controller {
     pub(super) unsuitable: BTreeSet<u64>,
     /// Members that are suspended now. The same holds for them.
     pub(super) suspended: BTreeSet<NodeId>,
-    /// Applied index of each node.
-    pub(super) applied: SortedMap<u64, LogIndex>,
 }
 
 impl Controller {
@@ -135,12 +133,6 @@ impl Controller {
         }
     }
 
-    /// Returns whether the leader of a partition has applied the creation of its topic. Until then it has nothing to copy.
-    fn is_known_to_leader(&self, id: PartitionId, metadata: &Metadata) -> bool {
-        let applied = leader_of(id, metadata).and_then(|leader| self.applied.get(&leader.value()));
-        applied.is_none_or(|applied| applied.value() >= id.topic.value())
-    }
-
     /// Handles a command that may have ended copies of a partition. No copy starts for a while between the same nodes.
     fn note_failed_copies(&mut self, id: PartitionId, metadata: &Metadata) {
         for (source, target) in self.copies.remove(&id).unwrap_or_default() {
@@ -174,8 +166,6 @@ impl Controller {
                     !self.rejected.contains(&change.partition)
                         && !added(change).any(|node| self.unsuitable.contains(&node.value()))
                         && can_start(change, metadata)
-                        && (added(change).next().is_none()
-                            || self.is_known_to_leader(change.partition, metadata))
                 };
                 if let Some(change) = left.find(is_due) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
