@@ -24,6 +24,8 @@ pub struct Health {
     /// Times of the last committed change of the metadata, and of the members.
     pub(super) placed: Duration,
     pub(super) members_changed: Duration,
+    /// Replication factor of each topic. It changes without a metadata command.
+    factors: Vec<u16>,
     /// The last answer, and the time at which its call began.
     pub(super) last: Option<(Duration, ClusterHealth)>,
 }
@@ -37,6 +39,15 @@ impl Health {
     /// Records that a node takes part in consensus.
     pub fn is_in_touch(&mut self, node: u64, now: Duration) {
         self.in_touch.insert(node, now);
+    }
+
+    /// Records the replication factors after a committed entry.
+    pub(super) fn note_factors(&mut self, metadata: &Metadata, now: Duration) {
+        let factors = || metadata.topics().map(|(_, topic)| topic.spec.replicas);
+        if !factors().eq(self.factors.iter().copied()) {
+            self.factors = factors().collect();
+            self.placed = now;
+        }
     }
 
     /// Returns the members that may rightly count as ready in a call that began at this time.

@@ -56,7 +56,6 @@ impl Checkers {
         let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
         self.note(verdict);
         self.access.settled(node, indexes.commit, indexes.applied);
-        self.controller.applied.insert(node, indexes.applied);
         for at in self.committed.take_news() {
             self.count(Rule::Committed);
             if matches!(self.copies.content(at), Some(Content::Change(_))) {
@@ -95,6 +94,9 @@ impl Checkers {
                 let verdict = self.controller.ordered(&ordered, state);
                 self.judge(Rule::Efficiency, verdict);
                 self.placed(&ordered.deltas);
+            }
+            if let Some(metadata) = self.copies.metadata() {
+                self.health.note_factors(metadata, self.now);
             }
             let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);
