@@ -54,19 +54,24 @@ impl Controller {
         if let Some(plan) = plan {
             commands.extend(self.advance_plan(now, plan, &statuses));
         }
-        let mut repaired = Vec::new();
+        let mut repaired = BTreeSet::new();
         for (id, change) in &self.moves.repairs {
             let status = status(change, metadata, &self.disks);
             if matches!(status, Status::Ready(_)) {
-                repaired.push(*id);
+                repaired.insert(*id);
             }
             if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::Measuring) {
                 statuses.insert(*id, status);
             }
         }
-        self.moves.take_from_plan(repaired);
         let waiting: BTreeSet<PartitionId> = statuses.keys().copied().collect();
-        commands.extend(self.start_ready(now, statuses, &moving, metadata));
+        for steps::Start { partition, target } in self.select_starts(now, statuses, &moving, metadata) {
+            let Some(record) = metadata.partition(partition) else { continue };
+            if repaired.contains(&partition) {
+                self.moves.take_from_plan(partition);
+            }
+            commands.push(Command::StartReassignment { partition, epoch: record.epoch, target });
+        }
         self.disks.ask(now, &waiting, metadata, self.settings.beat_interval);
         commands
     }
@@ -157,14 +162,14 @@ impl Controller {
         None
     }
 
-    /// Starts as many of the reassignments that are ready as the limits and the disks allow.
-    fn start_ready(
+    /// Selects as many of the reassignments that are ready as the limits and the disks allow, and reserves their room.
+    fn select_starts(
         &mut self,
         now: Instant,
         statuses: SortedMap<PartitionId, Status>,
         moving: &[(PartitionId, &Partition)],
         metadata: &Metadata,
-    ) -> Vec<Command> {
+    ) -> Vec<steps::Start> {
         let copying =
             moving.iter().filter(|(_, partition)| hindrance(partition, metadata, &self.disks).is_none());
         let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
@@ -194,14 +199,7 @@ impl Controller {
             }
             true
         });
-        let command = |steps::Start { partition, target }| {
-            Some(Command::StartReassignment {
-                partition,
-                epoch: metadata.partition(partition)?.epoch,
-                target,
-            })
-        };
-        schedule.start.into_iter().filter_map(command).collect()
+        schedule.start
     }
 
     /// Cancels the reassignments of a canceled plan, and then ends it.

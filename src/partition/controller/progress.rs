@@ -110,13 +110,13 @@ impl Moves {
     /// Records that a reassignment has failed. If the partition still has to move, the next search finds another way.
     pub(super) fn abandon(&mut self, id: PartitionId) {
         self.repairs.remove(&id);
-        self.take_from_plan([id]);
+        self.take_from_plan(id);
     }
 
-    /// Makes the plan leave out these partitions.
-    pub(super) fn take_from_plan(&mut self, partitions: impl IntoIterator<Item = PartitionId>) {
+    /// Makes the plan leave out a partition.
+    pub(super) fn take_from_plan(&mut self, id: PartitionId) {
         if self.plan.is_some() {
-            self.abandoned.extend(partitions);
+            self.abandoned.insert(id);
         }
     }
 
