@@ -344,8 +344,8 @@ pub enum Refusal {
     /// The node is not fenced. Fence it first.
     #[error("node {0} is not fenced")]
     NodeIsNotFenced(NodeId),
-    /// The node is not active. Wait until it is, or choose another.
-    #[error("node {0} is not active")]
+    /// The node is not active, or it is draining and takes no new partition. Wait until it is active, or choose another.
+    #[error("node {0} is not active, or is draining")]
     NodeIsNotActive(NodeId),
     /// The node has not applied its own registration yet.
     #[error(

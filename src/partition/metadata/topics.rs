@@ -16,7 +16,8 @@ use crate::partition::retention::Retention;
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-/// Feature level from which a replication factor can change, and a new partition can have replicas on inactive nodes.
+/// Feature level from which a replication factor can change, and a new partition can have replicas on inactive nodes,
+/// but none on draining ones.
 pub(crate) const RECONCILED: u16 = 7;
 
 /// Sets the replication factor of a topic. The released [`Command`] cannot have a variant for it.
@@ -193,6 +194,8 @@ impl Metadata {
     }
 
     /// Checks that each assignment has `replicas` different nodes, and that enough of them are active.
+    ///
+    /// None may be draining. Such a node may already have been found empty, and be about to be removed.
     fn check_assignments(&self, replicas: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
@@ -208,9 +211,10 @@ impl Metadata {
             }
             let mut inactive = 0;
             for node in assignment {
-                self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
+                let record = self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
+                let is_leaving = record.is_draining && self.feature_level() >= RECONCILED;
                 inactive += usize::from(!self.is_active(*node));
-                if inactive > self.inactive_max(replicas) {
+                if is_leaving || inactive > self.inactive_max(replicas) {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }
             }

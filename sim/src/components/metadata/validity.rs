@@ -95,7 +95,10 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
     let is_available = |nodes: &Vec<NodeId>| {
         let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
         let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
-        active >= needed && nodes.iter().all(|node| metadata.node(*node).is_some())
+        let stays = |node: &NodeId| {
+            metadata.node(*node).is_some_and(|record| !record.is_draining || metadata.feature_level() < 7)
+        };
+        active >= needed && nodes.iter().all(stays)
     };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))

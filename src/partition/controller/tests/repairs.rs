@@ -33,6 +33,11 @@ fn set_factor(world: &mut World, replicas: u16) {
     world.controller.search_soon(world.now);
 }
 
+fn drain(world: &mut World, node: u64) {
+    let seen = world.metadata.node(id(node)).unwrap().changed;
+    world.execute(Command::SetDraining { node: id(node), seen, is_draining: true }).unwrap();
+}
+
 fn additions(world: &World) -> usize {
     world.partitions().iter().map(|(_, partition)| partition.adding().count()).sum()
 }
@@ -275,14 +280,8 @@ fn new_partitions_with_more_replicas_than_racks_span_all_racks() {
 
 #[test]
 fn plan_ends_when_the_repairs_disagree_with_it() {
-    let changes: [fn(&mut World); 3] = [
-        |world| world.restart(5),
-        |world| set_factor(world, 2),
-        |world| {
-            let seen = world.metadata.node(id(1)).unwrap().changed;
-            world.execute(Command::SetDraining { node: id(1), seen, is_draining: true }).unwrap();
-        },
-    ];
+    let changes: [fn(&mut World); 3] =
+        [|world| world.restart(5), |world| set_factor(world, 2), |world| drain(world, 1)];
     for change in changes {
         let mut world = in_racks("aabbc");
         world.create("t", 200);
@@ -335,4 +334,42 @@ fn lower_factor_keeps_no_replica_on_a_node_that_has_just_crashed() {
     set_factor(&mut world, 2);
     world.pass(SECOND * 20);
     assert_eq!([1, 2, 3].map(|node| world.holds(node)), [6, 6, 0]);
+}
+
+#[test]
+fn partition_that_was_assigned_before_a_drain_is_not_created_on_that_node() {
+    let mut world = in_racks("abcd");
+    let create = |metadata: &Metadata| Command::CreateTopic {
+        spec: TopicSpec::for_test("t", 3, 2),
+        assignments: planning::assign(metadata, "t", (0, 4), 3).unwrap(),
+    };
+    let outdated = create(&world.metadata);
+    drain(&mut world, 1);
+    assert_eq!(world.execute(outdated), Err(Refusal::NodeIsNotActive(id(1))));
+    world.execute(create(&world.metadata)).unwrap();
+    assert_eq!([1, 2, 3, 4].map(|node| world.holds(node)), [0, 4, 4, 4]);
+}
+
+#[test]
+fn plan_keeps_a_partition_whose_repair_waits_for_its_turn() {
+    let mut world = in_racks("abcde");
+    world.controller.settings.limits.total = 1;
+    let assignments = vec![[1, 2, 3].map(id).to_vec(); 2];
+    world.execute(Command::CreateTopic { spec: TopicSpec::for_test("t", 3, 2), assignments }).unwrap();
+    world.copies = false;
+    world.die(5);
+    world.pass(SECOND * 10);
+    let (partition, record) = world.partitions().remove(1);
+    let changes = vec![Change { partition, from: record.replicas, to: [1, 2, 5].map(id).to_vec() }];
+    world
+        .execute(Command::SubmitPlan { part: PlanPart::First { last: None }, changes, is_last: true })
+        .unwrap();
+    set_factor(&mut world, 4);
+    world.pass(SECOND * 10);
+    assert_eq!(world.metadata.partition(partition).unwrap().reassignment, None);
+    assert!(world.metadata.plan().is_some());
+    world.copies = true;
+    world.pass(SECOND * 10);
+    assert_eq!(world.metadata.plan(), None);
+    assert_eq!(world.holds(4), 2);
 }

@@ -188,11 +188,14 @@ fn is_valid_name(name: &str) -> bool {
 
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active = |node: &&NodeId| metadata.node(**node).is_some_and(|it| it.state == NodeState::Active);
+    let stays = |node: &&NodeId| {
+        metadata.node(**node).is_some_and(|it| !it.is_draining || metadata.feature_level() < 7)
+    };
     let fits = |nodes: &Vec<NodeId>| {
-        let known = BTreeSet::from_iter(nodes.iter().filter(|node| metadata.node(**node).is_some()));
+        let staying = BTreeSet::from_iter(nodes.iter().filter(stays));
         let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
-            && known.len() == nodes.len()
+            && staying.len() == nodes.len()
             && nodes.iter().filter(is_active).count() >= needed
     };
     !assignments.is_empty() && assignments.iter().all(fits)
@@ -221,7 +224,8 @@ fn is_wrong_placement(
         }
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {
-            is_listed(node) && metadata.node(*node).is_some_and(|it| it.state != NodeState::Active)
+            let record = metadata.node(*node);
+            is_listed(node) && record.is_some_and(|it| it.state != NodeState::Active || it.is_draining)
         }
         _ => false,
     }
