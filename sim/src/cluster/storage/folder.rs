@@ -237,9 +237,11 @@ impl SimFolder {
     }
 
     /// Inverts three bytes of a file, if it exists, which is more than a checksum corrects.
+    ///
+    /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
     pub(crate) fn garble(&self, name: &str, at: usize) {
         lock(&self.disk).change(|files| {
-            if let Some(file) = files.seen.get(name).copied() {
+            if let Some(file) = files.disk.get(name).or(files.seen.get(name)).copied() {
                 for place in at..at + 3 {
                     files.file(file).flip(place, 0xff);
                 }
