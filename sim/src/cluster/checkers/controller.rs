@@ -165,6 +165,7 @@ impl Controller {
                 let is_due = |change: &Change| {
                     !self.rejected.contains(&change.partition)
                         && !added(change).any(|node| self.unsuitable.contains(&node.value()))
+                        && !added(change).any(|node| self.suspended.contains(&node))
                         && can_start(change, metadata)
                 };
                 if let Some(change) = left.find(is_due) {
