@@ -90,8 +90,8 @@ impl Round<'_> {
             Way::EndSession => operator.end_sessions(own, Release::AtExpiry).await.map(|_| None),
         }?;
         let mut next = guard.set_value("late").await;
-        // A node that has missed the revocation can forward the command and lose track of it. The retry is then refused.
-        if matches!((way, &next), (Way::Revoke, Err(ClientError::Unknown(_)))) {
+        // A node that has missed the change can forward the command and lose track of it. The retry is then refused.
+        if matches!((way, &next), (Way::Revoke | Way::Withdraw, Err(ClientError::Unknown(_)))) {
             next = guard.set_value("later").await;
         }
         match next {
