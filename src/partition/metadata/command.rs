@@ -344,7 +344,7 @@ pub enum Refusal {
     /// The node is not fenced. Fence it first.
     #[error("node {0} is not fenced")]
     NodeIsNotFenced(NodeId),
-    /// The node is not active, or it is draining and takes no new partition. Wait until it is active, or choose another.
+    /// The node is not active, or it is draining and takes no new replica. Wait until it is active, or choose another.
     #[error("node {0} is not active, or is draining")]
     NodeIsNotActive(NodeId),
     /// The node has not applied its own registration yet.

@@ -225,6 +225,9 @@ impl Metadata {
             if !original.contains(node) && !self.is_active(*node) {
                 return Err(Refusal::NodeIsNotActive(*node));
             }
+            if !partition.replicas.contains(node) && self.refuses_replicas(*node) {
+                return Err(Refusal::NodeIsNotActive(*node));
+            }
         }
         if partition.reassignment.is_none() && partition.replicas == target {
             return Ok(Outcome::Same);

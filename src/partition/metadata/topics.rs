@@ -16,8 +16,8 @@ use crate::partition::retention::Retention;
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-/// Feature level from which a replication factor can change, and a new partition can have replicas on inactive nodes,
-/// but none on draining ones.
+/// Feature level from which a replication factor can change, a new partition can have replicas on inactive nodes, and a
+/// draining node gets no new replica.
 pub(crate) const RECONCILED: u16 = 7;
 
 /// Sets the replication factor of a topic. The released [`Command`] cannot have a variant for it.
@@ -193,9 +193,12 @@ impl Metadata {
         if self.feature_level() < RECONCILED { 0 } else { usize::from(replicas.saturating_sub(1) / 2) }
     }
 
+    /// Returns whether a node takes no new replica because it is draining. An operator may already have found it empty.
+    pub(super) fn refuses_replicas(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|record| record.is_draining && self.feature_level() >= RECONCILED)
+    }
+
     /// Checks that each assignment has `replicas` different nodes, and that enough of them are active.
-    ///
-    /// None may be draining. Such a node may already have been found empty, and be about to be removed.
     fn check_assignments(&self, replicas: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
@@ -211,10 +214,9 @@ impl Metadata {
             }
             let mut inactive = 0;
             for node in assignment {
-                let record = self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
-                let is_leaving = record.is_draining && self.feature_level() >= RECONCILED;
+                self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
                 inactive += usize::from(!self.is_active(*node));
-                if is_leaving || inactive > self.inactive_max(replicas) {
+                if self.refuses_replicas(*node) || inactive > self.inactive_max(replicas) {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }
             }

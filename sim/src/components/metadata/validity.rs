@@ -95,14 +95,15 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
     let is_available = |nodes: &Vec<NodeId>| {
         let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
         let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
-        let stays = |node: &NodeId| {
-            metadata.node(*node).is_some_and(|record| !record.is_draining || metadata.feature_level() < 7)
-        };
-        active >= needed && nodes.iter().all(stays)
+        active >= needed && nodes.iter().all(|node| stays(metadata, *node))
     };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
         && assignments.iter().all(is_available)
+}
+
+fn stays(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_some_and(|record| !record.is_draining || metadata.feature_level() < 7)
 }
 
 fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bool {
@@ -135,6 +136,7 @@ fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[
     let min_in_sync = metadata.topic(id.topic).expect("the partition exists").spec.min_in_sync;
     is_replica_set(target)
         && target.iter().all(|node| original.contains(node) || is_active(metadata, *node))
+        && target.iter().all(|node| record.replicas.contains(node) || stays(metadata, *node))
         && record.keeps_everything(&staying)
         && complete.iter().filter(|node| staying.contains(node)).count()
             >= complete.len().min(min_in_sync.into())

@@ -337,7 +337,7 @@ fn lower_factor_keeps_no_replica_on_a_node_that_has_just_crashed() {
 }
 
 #[test]
-fn partition_that_was_assigned_before_a_drain_is_not_created_on_that_node() {
+fn replica_that_was_assigned_before_a_drain_is_not_placed_on_that_node() {
     let mut world = in_racks("abcd");
     let create = |metadata: &Metadata| Command::CreateTopic {
         spec: TopicSpec::for_test("t", 3, 2),
@@ -348,6 +348,10 @@ fn partition_that_was_assigned_before_a_drain_is_not_created_on_that_node() {
     assert_eq!(world.execute(outdated), Err(Refusal::NodeIsNotActive(id(1))));
     world.execute(create(&world.metadata)).unwrap();
     assert_eq!([1, 2, 3, 4].map(|node| world.holds(node)), [0, 4, 4, 4]);
+    let (partition, record) = world.partitions().remove(0);
+    let target = [1, 2, 3].map(id).to_vec();
+    let start = Command::StartReassignment { partition, epoch: record.epoch, target };
+    assert_eq!(world.execute(start), Err(Refusal::NodeIsNotActive(id(1))));
 }
 
 #[test]

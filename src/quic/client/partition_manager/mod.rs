@@ -274,7 +274,8 @@ impl PartitionManager {
 
     /// Creates a topic, and places its replicas on the active nodes.
     ///
-    /// If those are too few, a minority of the replicas goes to nodes that are restarting, and catches up when they return.
+    /// If those are too few, a minority of the replicas goes to the nodes that were active last. It catches up when they
+    /// return, or moves when other nodes replace them.
     ///
     /// This is idempotent: it succeeds if an identical topic exists, for which `Recovery::Balanced` counts as
     /// `Manual`. On a new cluster, call [`wait_for_nodes`](Self::wait_for_nodes) first.

@@ -186,13 +186,15 @@ fn is_valid_name(name: &str) -> bool {
         && name.chars().all(|it| matches!(it, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
+/// Checks that a node is registered, and from level 7 that it is not draining.
+fn stays(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_some_and(|it| !it.is_draining || metadata.feature_level() < 7)
+}
+
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active = |node: &&NodeId| metadata.node(**node).is_some_and(|it| it.state == NodeState::Active);
-    let stays = |node: &&NodeId| {
-        metadata.node(**node).is_some_and(|it| !it.is_draining || metadata.feature_level() < 7)
-    };
     let fits = |nodes: &Vec<NodeId>| {
-        let staying = BTreeSet::from_iter(nodes.iter().filter(stays));
+        let staying = BTreeSet::from_iter(nodes.iter().filter(|node| stays(metadata, **node)));
         let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
             && staying.len() == nodes.len()
@@ -224,8 +226,10 @@ fn is_wrong_placement(
         }
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {
-            let record = metadata.node(*node);
-            is_listed(node) && record.is_some_and(|it| it.state != NodeState::Active || it.is_draining)
+            is_listed(node)
+                && metadata
+                    .node(*node)
+                    .is_some_and(|it| it.state != NodeState::Active || !stays(metadata, *node))
         }
         _ => false,
     }

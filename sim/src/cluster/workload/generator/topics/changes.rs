@@ -299,12 +299,13 @@ fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: 
 
 /// Checks that an error is about the nodes for new replicas, and that a state justifies it.
 fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
-    let mut available =
-        state.metadata.nodes().filter(|(_, it)| it.state == NodeState::Active && !it.is_draining);
+    let mut active = state.metadata.nodes().filter(|(_, it)| it.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        return available.all(|(other, _)| other != *node);
+        return active
+            .all(|(other, it)| other != *node || (it.is_draining && state.metadata.feature_level() >= 7));
     }
-    matches!(error, PartitionError::Assign(_)) && available.count() < usize::from(replicas)
+    matches!(error, PartitionError::Assign(_))
+        && active.filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
 }
 
 fn name_of(manager: &PartitionManager, topic: TopicId) -> Option<String> {
