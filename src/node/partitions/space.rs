@@ -108,19 +108,22 @@ impl DiskSpace {
         self.is_awaited = false;
         let (to, query) = self.query.take()?;
         let sizes = core::mem::take(&mut self.sizes);
-        // A node that has yet to apply the creation of a partition reports it as empty, so that no move waits for its size.
         let log = |id: PartitionId| {
-            let (estimate, end) = replicas.footprint(id).unwrap_or_default();
-            let is_damaged =
-                replicas.replica(id).is_some_and(|it| repair.has_damage(id, it.log().start..end));
-            LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged }
+            // A partition whose creation this node has yet to apply is empty. No move should wait for its size.
+            if !replicas.has_log(id) {
+                return Some(LogReport::default());
+            }
+            let (estimate, end) = replicas.footprint(id)?;
+            let is_damaged = repair.has_damage(id, replicas.replica(id)?.log().start..end);
+            Some(LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged })
         };
-        let missing = query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).bytes));
+        let missing =
+            query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
         let report = DiskReport {
             asked_at: query.asked_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing.fold(0, u64::saturating_add),
-            logs: query.partitions().map(|id| (id, log(id))).collect(),
+            logs: query.partitions().filter_map(|id| Some((id, log(id)?))).collect(),
         };
         Some((to, report))
     }
