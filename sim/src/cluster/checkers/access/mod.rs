@@ -91,7 +91,8 @@ impl Permissions {
             model.apply(&it);
         }
         // A backup may be from before an earlier recovery, so the history stays.
-        self.history.insert(self.known.next(), (model, self.requested.len()));
+        self.known = self.known.next();
+        self.history.insert(self.known, (model, self.requested.len()));
         self.owners = Default::default();
         self.claims = Default::default();
     }
