@@ -251,6 +251,16 @@ impl Call {
         }
     }
 
+    /// Returns whether the request may be sent again after an attempt with an unknown outcome.
+    pub(super) fn may_repeat(&self) -> bool {
+        self.attempts.may_repeat
+    }
+
+    /// Makes the next answer count as that of the earlier attempt which began at `sent`.
+    pub(super) fn return_to_attempt(&mut self, sent: Instant) {
+        self.sent = sent;
+    }
+
     /// Leaves the node of a failed attempt.
     fn leave(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
         if self.has_stayed {

@@ -1,5 +1,6 @@
 //! [`ClientMachine`]: a sans-IO client, for an application that has its own transport.
 
+use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -16,6 +17,10 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
+
+/// Time without an answer after which a request is also sent to another node. It exceeds the 5 s for which a node holds a
+/// query, and doubles with each silent attempt.
+const SILENCE: Duration = Duration::from_secs(6);
 
 /// An input of a [`ClientMachine`]: a request from the application, or a result from the transport.
 ///
@@ -116,8 +121,10 @@ pub enum ClientOutput {
 /// | `Err(Failure::Refused(_))` | The node rejected the client's certificate. |
 /// | `Err(Failure::TooLarge(_))` | The request exceeds the size that nodes accept. |
 ///
-/// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice. Give
-/// connections keepalives, because the client waits for a silent node until its timeout.
+/// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice.
+///
+/// The transport needs no timeout. If a node is silent for 6 s, the client also tries another one, unless the request is a
+/// command outside of a session. It still accepts the first node's answer.
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,
@@ -149,7 +156,16 @@ struct Pending {
     attempt: u64,
     /// Address of the node that got it, while it may still be answered.
     sent_to: Option<PeerName>,
+    /// Earlier attempts that may still be answered.
+    silent: Vec<SilentAttempt>,
     timer: Instant,
+}
+
+#[derive(Clone, Debug)]
+struct SilentAttempt {
+    number: u64,
+    to: PeerName,
+    sent: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -188,7 +204,7 @@ impl ClientMachine {
 
     fn start(&mut self, id: u64, kind: Kind, request: &Request, until: Instant) {
         let call = Call::new(request, until);
-        let pending = Pending { kind, call, attempt: 0, sent_to: None, timer: until };
+        let pending = Pending { kind, call, attempt: 0, sent_to: None, silent: Vec::new(), timer: until };
         self.timers.insert((until, id));
         self.requests.insert(id, pending);
     }
@@ -265,7 +281,9 @@ impl ClientMachine {
         pending.attempt += 1;
         pending.sent_to = Some(to.clone());
         let (attempt, until) = (pending.attempt, pending.call.until());
-        self.set_timer(id, until);
+        let patience = pending.silent.iter().fold(SILENCE, |time, _| time.saturating_mul(2));
+        let is_limited = pending.call.may_repeat() && patience < until.saturating_since(self.now);
+        self.set_timer(id, if is_limited { self.now + patience } else { until });
         self.outputs.push_back(ClientOutput::Send { id, attempt, to, request });
     }
 
@@ -277,11 +295,25 @@ impl ClientMachine {
     }
 
     fn answered(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
-        let Some(pending) = self.requests.get_mut(&id).filter(|pending| pending.attempt == attempt) else {
-            return;
+        let Some(pending) = self.requests.get_mut(&id) else { return };
+        let address = match pending.silent.iter().find(|silent| silent.number == attempt) {
+            // Its failure has been counted already.
+            Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
+            Some(silent) => {
+                pending.sent_to = None;
+                pending.call.return_to_attempt(silent.sent);
+                Some(silent.to.clone())
+            }
+            None => pending.sent_to.take_if(|_| pending.attempt == attempt),
         };
-        let Some(address) = pending.sent_to.take() else { return };
-        match pending.call.answered(self.now, &address, outcome, &mut self.nodes) {
+        if let Some(address) = address {
+            self.end_attempt(id, &address, outcome);
+        }
+    }
+
+    fn end_attempt(&mut self, id: u64, address: &PeerName, outcome: Result<Reply, Failure>) {
+        let pending = self.requests.get_mut(&id).expect("the request is pending");
+        match pending.call.answered(self.now, address, outcome, &mut self.nodes) {
             Next::Done(result) => self.done(id, result),
             Next::AtOnce => self.send(id),
             Next::Pause => {
@@ -294,6 +326,8 @@ impl ClientMachine {
 
     fn done(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
+        // A command may continue under a new number, which no earlier attempt has.
+        pending.silent.clear();
         match (&mut pending.kind, result) {
             (Kind::Alone(Request::Propose(Proposal::Open { lifetime })), Ok(Reply::Opened { session })) => {
                 let time = LeaseTime::new(*lifetime, pending.call.sent());
@@ -386,10 +420,14 @@ impl Machine for ClientMachine {
     fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
         while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
-            let pending = self.requests.get(&id).expect("a timer is removed with its request");
-            if pending.sent_to.is_some() {
-                let lost = Err(Failure::Lost("no answer in time".to_owned()));
-                self.answered(id, pending.attempt, lost);
+            let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
+            if let Some(to) = pending.sent_to.take() {
+                pending.silent.push(SilentAttempt {
+                    number: pending.attempt,
+                    to: to.clone(),
+                    sent: pending.call.sent(),
+                });
+                self.end_attempt(id, &to, Err(Failure::Lost("no answer in time".to_owned())));
             } else {
                 self.send(id);
             }
@@ -408,8 +446,6 @@ impl Machine for ClientMachine {
 
 #[cfg(test)]
 mod tests {
-    use core::time::Duration;
-
     use super::*;
     use crate::base::id::Term;
     use crate::raft::Position;
@@ -505,6 +541,44 @@ mod tests {
             "{over:?}"
         );
         assert_eq!(client.deadline(), None);
+    }
+
+    /// Fires the timers up to the next attempt, and returns its time and its node.
+    fn next_attempt(client: &mut ClientMachine) -> Option<(Instant, PeerName)> {
+        loop {
+            match client.poll() {
+                Some(ClientOutput::Send { to, .. }) => return Some((client.now, to)),
+                Some(ClientOutput::Done { .. }) => return None,
+                None => client.handle_timeout(client.deadline()?),
+            }
+        }
+    }
+
+    #[test]
+    fn request_at_a_silent_node_is_repeated_elsewhere_if_that_is_safe() {
+        let mut client = client();
+        let input = ClientInput::Execute { id: 1, session: SESSION, command: "a".into(), until: at(30_000) };
+        client.handle(at(0), input);
+        let attempts: Vec<_> = core::iter::from_fn(|| next_attempt(&mut client)).collect();
+        let seconds = attempts.iter().map(|(sent, _)| sent.saturating_since(at(0)).as_secs());
+        assert_eq!(Vec::from_iter(seconds), [0, 6, 18]);
+        assert_ne!(attempts[0].1, attempts[1].1);
+
+        let request = Request::Propose(Proposal::Command("b".into()));
+        client.handle(at(30_000), ClientInput::Ask { id: 2, request, until: at(60_000) });
+        assert_eq!(core::iter::from_fn(|| next_attempt(&mut client)).count(), 1);
+    }
+
+    #[test]
+    fn late_answer_of_a_slow_node_counts_from_its_own_attempt() {
+        let mut client = client();
+        let request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(10) });
+        client.handle(at(0), ClientInput::Ask { id: 1, request, until: at(60_000) });
+        assert!(next_attempt(&mut client).is_some() && next_attempt(&mut client).is_some());
+        let outcome = Ok(Reply::Opened { session: LogIndex::new(8) });
+        client.handle(at(7000), ClientInput::Answered { id: 1, attempt: 1, outcome });
+        assert!(matches!(client.poll(), Some(ClientOutput::Done { id: 1, result: Ok(_) })));
+        assert_eq!(client.session(LogIndex::new(8)).unwrap().time().until(), Some(at(9000)));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::{Caller, Event, Lineage, Reply, Request};
+use crate::node::{Caller, Event, Lineage, Reply, Request, StartOptions};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
@@ -252,10 +252,13 @@ impl NodeFile {
         let builder =
             prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
         NodeSettings {
-            scrub_rate: self.scrub_rate,
-            priority: self.priority,
-            founding: self.founding(),
-            expected_lineage: self.expected_lineage(),
+            options: StartOptions {
+                founding: self.founding(),
+                lineage: self.expected_lineage(),
+                priority: self.priority,
+                scrub_rate: self.scrub_rate,
+                first_election: None,
+            },
             shared: Some(template::shared(&self.settings)),
             ..builder.into()
         }

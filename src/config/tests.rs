@@ -426,8 +426,8 @@ fn node_settings(more: &str) -> NodeSettings {
 #[test]
 fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder() {
     let compared = |settings: NodeSettings| {
-        let NodeSettings { config, bind, connections, recorder, index_bytes, scrub_rate, .. } = settings;
-        format!("{:#?}", (config, bind, connections, recorder, index_bytes, scrub_rate))
+        let NodeSettings { config, bind, connections, recorder, index_bytes, options, .. } = settings;
+        format!("{:#?}", (config, bind, connections, recorder, index_bytes, options.scrub_rate))
     };
     let config = RaftConfig { partitioning: Some(Default::default()), ..RaftConfig::default() };
     for (budget, key) in [(None, "  memory_bytes: 1073741824\n"), (Some(MemoryBudget::MIN), "")] {
@@ -438,7 +438,7 @@ fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder()
 
 #[test]
 fn scrub_rate_of_a_file_is_a_setting_of_its_node() {
-    assert_eq!(node_settings("  partitioning: {scrub_bytes_per_s: 1000}\n").scrub_rate, Some(1000));
+    assert_eq!(node_settings("  partitioning: {scrub_bytes_per_s: 1000}\n").options.scrub_rate, Some(1000));
 }
 
 #[test]

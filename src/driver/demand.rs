@@ -5,8 +5,9 @@
 
 use core::time::Duration;
 
+use super::storage_thread::OperationKind;
 use crate::base::time::Instant;
-use crate::node::{Input, Lane, Message, Request, WriteBatch};
+use crate::node::{Input, Lane, Message, Output, Request, StoreTask, WriteBatch};
 use crate::raft::{Body, Indexes};
 
 /// Number of batches after any other work for which more of it is expected.
@@ -20,10 +21,12 @@ const ENTRY_BYTES_MAX: usize = 16 * 1024;
 
 /// The recent work of a node.
 #[derive(Default)]
-pub(super) struct Demand {
+pub(crate) struct Demand {
     /// Number of further batches for which the node counts as busy.
     busy_for: u8,
     busy_until: Instant,
+    /// Kind of the write that the node has just returned.
+    write: Option<OperationKind>,
 }
 
 impl Demand {
@@ -44,8 +47,21 @@ impl Demand {
         }
     }
 
+    /// Notes an output that the node is about to return.
+    pub(super) fn note_output(&mut self, now: Instant, output: &Output) {
+        if let Output::Write(batch) = output {
+            let is_idle = self.is_idle_during(now, batch);
+            self.write = Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
+        }
+    }
+
+    /// Returns the kind of the task that the node has just returned.
+    pub(super) fn kind_of(&mut self, task: &StoreTask) -> OperationKind {
+        self.write.take().unwrap_or(if task.is_read() { OperationKind::Read } else { OperationKind::Other })
+    }
+
     /// Notes a batch, and returns whether the node will probably be idle until it is durable.
-    pub(super) fn is_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
+    fn is_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
         let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
         let has_more = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();

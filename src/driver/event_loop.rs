@@ -11,26 +11,25 @@ use tokio::time::timeout;
 
 use super::audit::AuditLog;
 use super::demand::Demand;
-use super::executor::STOP_TIMEOUT;
-use super::first::first_of;
 use super::handle::reject;
 use super::observed::ObservedNode;
 use super::timer::{Due, Timer};
-use super::{Clock, Completion, Disk, DriverError, Inbound, PendingInput, ReplyTo, Transport};
-use crate::base::id::{NodeId, RequestId};
+use super::workers::Workers;
+use super::{Clock, DriverError, Inbound, ReplyTo, Transport};
+use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::node::{Input, Job, Lane, Message, NodeOutput, Peer, StoreOperation};
+use crate::node::{Input, Lane, Message, NodeInput, NodeOutput, Peer};
 
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
 /// Time for which a node that stops waits for its disk. With the graceful shutdown, it is below the usual grace period of 30 s.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(crate) struct EventLoop<N: ?Sized, C, T, D> {
+pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     transport: T,
-    disk: D,
-    /// It is dropped after the disk, because its observer may own the data directory.
+    workers: W,
+    /// It is dropped after the workers, because its observer may own the data directory.
     node: Box<N>,
     inbox: mpsc::Receiver<Inbound>,
     /// Queue that is read before the inbox. It is closed if inputs have none of their own.
@@ -40,8 +39,8 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, D> {
     observed_at: Instant,
     callers: SortedMap<RequestId, ReplyTo>,
     last_request: RequestId,
-    /// Background jobs of the node that are running.
-    jobs: Vec<PendingInput>,
+    /// Configured peers that the node has yet to ask for. A transport dials these by itself.
+    predialed: BTreeSet<PeerName>,
     audit: AuditLog,
     demand: Demand,
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. After only an [`Input::Leave`], the driver keeps running.
@@ -50,7 +49,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, D> {
     finish: Option<fn(&mut Self)>,
 }
 
-impl<N: ?Sized, C, T, D> EventLoop<N, C, T, D> {
+impl<N: ?Sized, C, T, W> EventLoop<N, C, T, W> {
     /// Does what remains to be done even if the driver's task is cancelled.
     pub(super) fn finish(&mut self) {
         if let Some(finish) = self.finish.take() {
@@ -59,32 +58,32 @@ impl<N: ?Sized, C, T, D> EventLoop<N, C, T, D> {
     }
 }
 
-impl<N: ?Sized, C, T, D> Drop for EventLoop<N, C, T, D> {
+impl<N: ?Sized, C, T, W> Drop for EventLoop<N, C, T, W> {
     fn drop(&mut self) {
         self.finish();
     }
 }
 
-impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, T, D> {
+impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, C, T, W> {
     pub(crate) fn new(
         node: Box<N>,
         clock: C,
         mut transport: T,
-        disk: D,
+        workers: W,
         inbox: mpsc::Receiver<Inbound>,
-    ) -> EventLoop<N, C, T, D> {
+    ) -> EventLoop<N, C, T, W> {
         transport.set_policy(node.policy());
         EventLoop {
+            predialed: node.config().peers.clone(),
             node,
             transport,
-            disk,
+            workers,
             inbox,
             inputs: mpsc::channel(1).1,
             observed_at: clock.now(),
             clock,
             callers: SortedMap::new(),
             last_request: RequestId::default(),
-            jobs: Vec::new(),
             audit: AuditLog::default(),
             demand: Demand::default(),
             is_shutting_down: false,
@@ -113,25 +112,25 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
             reject(inbound);
         }
         self.callers.clear();
-        let released = self.release_state_machine();
+        self.finish_node();
         self.transport.close().await;
-        let released = async {
-            if let Some(released) = released {
-                let _ = timeout(STOP_TIMEOUT, released).await;
-            }
-        };
-        let ((), closed) = tokio::join!(biased; released, timeout(CLOSE_TIMEOUT, self.disk.close()));
+        let closed = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
         tracing::info!("the node has stopped");
         result.and(closed.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
     }
 
-    /// Starts the job that drops the state machine, which may block.
-    fn release_state_machine(&mut self) -> Option<PendingInput> {
-        self.node.release_state_machine().map(|job| self.disk.run(job))
+    /// Starts the last task of the store, and the job that drops the state machine, which may block.
+    fn finish_node(&mut self) {
+        let Some((task, job)) = self.node.finish() else { return };
+        let kind = self.demand.kind_of(&task);
+        self.workers.start_task(task, kind);
+        if let Some(job) = job {
+            self.workers.start_job(job);
+        }
     }
 
     fn release_and_report(&mut self) {
-        drop(self.release_state_machine());
+        self.finish_node();
         if let Err(error) = catch_panic(|| self.node.observe_stop()) {
             tracing::error!("an observer of the node panicked: {error}");
         }
@@ -145,8 +144,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
                 if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
-                done = self.disk.completed() => self.handle(into_input(done))?,
-                result = first_of(&mut self.jobs) => self.handle(result)?,
+                result = self.workers.next_result() => self.handle(result)?,
                 inbound = next(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.receive(inbound)?;
@@ -187,18 +185,14 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
         Ok(())
     }
 
-    /// Passes an input to the node. Transports, disks and observers all know it as an [`Input`].
-    fn handle(&mut self, input: Input) -> Result<(), DriverError> {
-        let now = self.clock.now();
-        self.observed_at = now;
-        self.node.observe_input(now, &input);
-        self.demand.note(now, &input, || self.node.indexes());
-        catch_panic(|| self.node.handle(now, input))
+    fn handle(&mut self, input: impl Into<NodeInput>) -> Result<(), DriverError> {
+        self.observed_at = self.clock.now();
+        catch_panic(|| self.node.handle(self.observed_at, input.into(), &mut self.demand))
     }
 
+    /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
     fn fire_due(&mut self, now: Instant) -> Result<(), DriverError> {
-        if self.node.is_timeout_due(now) {
-            self.node.observe_timeout(now);
+        if self.node.deadline().is_some_and(|deadline| deadline <= now || now < self.observed_at) {
             catch_panic(|| self.node.handle_timeout(now))?;
         }
         Ok(())
@@ -209,9 +203,10 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
         self.observed_at = self.clock.now();
         let mut undelivered = BTreeSet::new();
         loop {
-            match self.node.poll(self.observed_at) {
+            match self.node.poll(self.observed_at, &mut self.demand) {
                 None => return Ok(ControlFlow::Continue(())),
                 Some(NodeOutput::Send { to, message }) => undelivered.extend(self.send(to, message.into())),
+                Some(NodeOutput::Dial(name)) if self.predialed.remove(&name) => {}
                 Some(NodeOutput::Dial(name)) => self.transport.dial(name),
                 Some(NodeOutput::HangUp(name)) => self.transport.hang_up(&name),
                 Some(NodeOutput::Gossip(output)) => self.transport.gossip(output),
@@ -222,11 +217,11 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
                         reply_to(reply.into());
                     }
                 }
-                Some(NodeOutput::Store(task)) => self.start_operation(task.into_operation())?,
-                Some(NodeOutput::Job(job)) => match job.into_released(self.node.id()) {
-                    Job::Snapshot(job) => self.disk.build(job),
-                    Job::Background(job) => self.jobs.push(self.disk.run(job)),
-                },
+                Some(NodeOutput::Store(task)) => {
+                    let kind = self.demand.kind_of(&task);
+                    self.workers.start_task(task, kind);
+                }
+                Some(NodeOutput::Job(job)) => self.workers.start_job(job),
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => self.node.log(&event, &self.audit),
                 Some(NodeOutput::Settled) => {
@@ -255,29 +250,6 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, D: Disk> EventLoop<N, C, 
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
-
-    fn start_operation(&mut self, operation: StoreOperation) -> Result<(), DriverError> {
-        match operation {
-            StoreOperation::Write(batch) if self.demand.is_idle_during(self.observed_at, &batch) => {
-                self.disk.submit_while_idle(batch)
-            }
-            StoreOperation::Write(batch) => self.disk.submit(batch),
-            StoreOperation::Read { id, read } => self.disk.read(id, read),
-            StoreOperation::Save(snapshot) => self.disk.save(snapshot),
-            StoreOperation::Upkeep(task) => {
-                let own = self.node.id();
-                let result = self.disk.upkeep(task);
-                self.jobs.push(Box::pin(async move { Input::upkeep_done(own, result.await) }));
-            }
-            StoreOperation::Tidy | StoreOperation::Finish => unreachable!("a disk does both by itself"),
-            StoreOperation::CheckRoom => {
-                if self.disk.regains_room() {
-                    self.handle(self.node.room_is_back())?;
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Waits for a message in either queue. Returns `None` when the inbox is closed.
@@ -286,18 +258,6 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
         biased;
         Some(input) = inputs.recv() => Some(input),
         inbound = inbox.recv() => inbound,
-    }
-}
-
-fn into_input(done: Completion) -> Input {
-    match done {
-        Completion::Written(id, Ok(())) => Input::Written(id),
-        Completion::Written(id, Err(error)) => Input::WriteFailed { id, reason: error.to_string() },
-        Completion::Read(id, Ok(batches)) => Input::Read { id, batches },
-        Completion::Read(id, Err(error)) => Input::ReadFailed { id, reason: error.to_string() },
-        Completion::Saved(Ok(())) => Input::SnapshotSaved,
-        Completion::Saved(Err(error)) => Input::SnapshotFailed { reason: error.to_string() },
-        Completion::Built(state) => Input::SnapshotBuilt(state),
     }
 }
 

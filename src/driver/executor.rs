@@ -1,12 +1,9 @@
 //! The thread on which a node's state machine runs.
 
 use core::time::Duration;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 
 use tokio::sync::oneshot;
-
-use crate::node::{BackgroundJob, Input};
 
 /// Time after which a job ends its batch, so that the first callers get their answers.
 const SLICE: Duration = Duration::from_millis(10);
@@ -15,9 +12,12 @@ pub(super) const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time for which a node that stops waits for its state machine.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A job, which does not panic. It may end early if its argument returns `false`.
+type Job = Box<dyn FnOnce(&mut dyn FnMut() -> bool) + Send>;
+
 /// A thread that runs one job after the other.
 pub(super) struct ExecutorThread {
-    jobs: mpsc::Sender<(BackgroundJob, oneshot::Sender<Input>)>,
+    jobs: mpsc::Sender<Job>,
     /// Closes when the thread has ended.
     gone: oneshot::Receiver<()>,
 }
@@ -26,14 +26,12 @@ impl ExecutorThread {
     /// Starts the thread. The state machine finds the runtime and the span of its node there.
     #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
     pub(super) fn start() -> std::io::Result<ExecutorThread> {
-        let (jobs, inbox) = mpsc::channel::<(BackgroundJob, oneshot::Sender<Input>)>();
+        let (jobs, inbox) = mpsc::channel::<Job>();
         let (alive, gone) = oneshot::channel::<()>();
         let work = in_context(move || {
-            for (job, result) in inbox {
+            for job in inbox {
                 let began = std::time::Instant::now();
-                // A job reports its panic by dropping its result.
-                let run = || drop(result.send(job.run_while(|| began.elapsed() < SLICE)));
-                let _ = catch_unwind(AssertUnwindSafe(run));
+                job(&mut || began.elapsed() < SLICE);
             }
             drop(alive);
         });
@@ -41,9 +39,8 @@ impl ExecutorThread {
         Ok(ExecutorThread { jobs, gone })
     }
 
-    /// Queues a job. `result` is dropped if the job cannot run.
-    pub(super) fn run(&self, job: BackgroundJob, result: oneshot::Sender<Input>) {
-        let _ = self.jobs.send((job, result));
+    pub(super) fn run(&self, job: Job) {
+        let _ = self.jobs.send(job);
     }
 
     /// Waits until the queued jobs have run, and the thread has ended.

@@ -98,7 +98,7 @@ impl Handle {
         // The lock keeps other messages from coming between an announcement and its message.
         let mut announced = lock(&self.stamp);
         let announcement =
-            (core::mem::replace(&mut *announced, stamp) != stamp).then(|| Input::stamp(own, stamp));
+            (core::mem::replace(&mut *announced, stamp) != stamp).then(|| Input::peer_lineage(own, stamp));
         for (slot, input) in slots.zip(announcement.into_iter().chain([message])) {
             slot.send(Inbound::Input(input));
         }

@@ -84,6 +84,7 @@ pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metad
         Event::MessageDenied { from } => audit.message_denied(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
+        Event::DutyViolated { reason, .. } => tracing::error!("{reason}"),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");

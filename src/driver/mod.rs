@@ -33,7 +33,7 @@
 pub(crate) mod audit;
 mod clock;
 mod demand;
-mod disk;
+pub(crate) mod disk;
 mod error;
 pub(crate) mod event_loop;
 mod executor;
@@ -47,26 +47,28 @@ mod pool;
 pub mod recorder;
 mod runtime;
 mod storage_thread;
+mod threads;
 mod timer;
 mod transport;
 pub mod watch;
+pub(crate) mod workers;
 
 use tokio::sync::mpsc;
 
+use self::disk::DiskWorkers;
 use self::event_loop::EventLoop;
 use self::observed::Observed;
 use crate::application::state_machine::StateMachine;
-use crate::node::Node;
+use crate::node::{Node, NodeMachine};
 
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
-pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
+pub use self::disk::{Completion, Disk, PendingInput, PendingUpkeep, ThreadDisk};
 pub use self::error::DriverError;
 pub use self::handle::{Handle, Inbound, ReplyTo, inbox};
 pub use self::meter::Meter;
 pub use self::observer::Observer;
 pub use self::runtime::run_dedicated;
-pub use self::storage_thread::Completion;
 pub use self::transport::{Dropped, Transport};
 #[cfg(feature = "quic-base")]
 pub(crate) use self::{clock::is_clock_paused, executor::run_blocking, first::first_of};
@@ -100,7 +102,7 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 /// ```
 ///
 /// Inputs come before timers, so a node that was paused reads the queued heartbeats before it suspects its leader. The
-/// driver runs the node as a [`NodeMachine`](crate::node::NodeMachine), and logs its events. It catches panics of the node and returns them as
+/// driver runs the node as a [`NodeMachine`], and logs its events. It catches panics of the node and returns them as
 /// [`DriverError::Panicked`].
 ///
 /// The driver reads two bounded queues, one for peers and one for callers, so that Raft messages never wait behind
@@ -116,7 +118,7 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 /// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
 /// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
 pub struct Driver<S, C, T, D, O> {
-    event_loop: EventLoop<Observed<S, O>, C, T, D>,
+    event_loop: EventLoop<Observed<S, O>, C, T, DiskWorkers<D>>,
 }
 
 impl<S, C, T, D, O> Drop for Driver<S, C, T, D, O> {
@@ -142,8 +144,17 @@ where
         observer: O,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Driver<S, C, T, D, O> {
-        let node = Box::new(Observed::new(node, observer));
-        Driver { event_loop: EventLoop::new(node, clock, transport, disk, inbox) }
+        let node = NodeMachine::new(node);
+        let workers = DiskWorkers::new(disk, node.id());
+        Driver {
+            event_loop: EventLoop::new(
+                Box::new(Observed::new(node, observer)),
+                clock,
+                transport,
+                workers,
+                inbox,
+            ),
+        }
     }
 
     /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.

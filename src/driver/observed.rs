@@ -1,105 +1,103 @@
 //! A node with its observer. Only these two know the type of the state machine, so the event loop need not.
 
 use super::audit::AuditLog;
+use super::demand::Demand;
 use super::{Observer, log};
 use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
-use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{BackgroundJob, Event, Input, Node, NodeInput, NodeMachine, NodeOutput};
-use crate::raft::Indexes;
+use crate::node::{Config, Event, NodeInput, NodeJob, NodeMachine, NodeOutput, StoreTask};
 
 /// The methods of [`NodeMachine`] and [`Observer`] that the event loop calls.
 pub(crate) trait ObservedNode {
-    fn id(&self) -> NodeId;
+    fn config(&self) -> &Config;
     fn policy(&self) -> &Policy;
-    fn indexes(&self) -> Option<Indexes>;
-    fn room_is_back(&self) -> Input;
     fn deadline(&self) -> Option<Instant>;
-    fn is_timeout_due(&self, now: Instant) -> bool;
-    fn handle(&mut self, now: Instant, input: Input);
+    fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand);
     fn handle_timeout(&mut self, now: Instant);
-    fn poll(&mut self, observed_at: Instant) -> Option<NodeOutput>;
-    fn release_state_machine(&mut self) -> Option<BackgroundJob>;
+    fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput>;
+    /// Ends the node, unless it has ended. Only `observe_stop` may follow.
+    fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)>;
     fn log(&self, event: &Event, audit: &AuditLog);
-    fn observe_input(&mut self, now: Instant, input: &Input);
-    fn observe_timeout(&mut self, now: Instant);
     fn observe_settled(&mut self, now: Instant);
     fn observe_panic(&mut self, now: Instant, text: &str);
     fn observe_stop(&mut self);
 }
 
+const RUNNING: &str = "the node has not ended";
+
 pub(crate) struct Observed<S, O> {
-    node: NodeMachine<S>,
+    node: Option<NodeMachine<S>>,
     observer: O,
 }
 
-impl<S: StateMachine, O> Observed<S, O> {
-    pub(crate) fn new(node: Node<S>, observer: O) -> Observed<S, O> {
-        Observed { node: NodeMachine::connected(node), observer }
+impl<S, O> Observed<S, O> {
+    pub(crate) fn new(node: NodeMachine<S>, observer: O) -> Observed<S, O> {
+        Observed { node: Some(node), observer }
+    }
+
+    fn node(&self) -> &NodeMachine<S> {
+        self.node.as_ref().expect(RUNNING)
+    }
+
+    fn parts(&mut self) -> (&mut NodeMachine<S>, &mut O) {
+        (self.node.as_mut().expect(RUNNING), &mut self.observer)
     }
 }
 
 impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
-    fn id(&self) -> NodeId {
-        self.node.id()
+    fn config(&self) -> &Config {
+        self.node().config()
     }
 
     fn policy(&self) -> &Policy {
-        self.node.policy().1
-    }
-
-    fn indexes(&self) -> Option<Indexes> {
-        self.node.indexes()
-    }
-
-    fn room_is_back(&self) -> Input {
-        self.node.room_is_back()
+        self.node().policy().1
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.node.deadline()
+        self.node().deadline()
     }
 
-    fn is_timeout_due(&self, now: Instant) -> bool {
-        self.node.is_timeout_due(now)
-    }
-
-    fn handle(&mut self, now: Instant, input: Input) {
-        self.node.handle(now, NodeInput::of_released(input, self.node.id()));
+    fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand) {
+        let (node, observer) = self.parts();
+        if let Some(input) = input.observed() {
+            observer.input(now, input);
+            demand.note(now, input, || node.indexes());
+        }
+        node.handle(now, input);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.node.handle_timeout(now);
+        let (node, observer) = self.parts();
+        observer.timeout(now);
+        node.handle_timeout(now);
     }
 
-    fn poll(&mut self, observed_at: Instant) -> Option<NodeOutput> {
-        self.node.poll_observed(|output| self.observer.output(observed_at, output))
+    fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput> {
+        let (node, observer) = self.parts();
+        node.poll_observed(|output| {
+            observer.output(observed_at, output);
+            demand.note_output(observed_at, output);
+        })
     }
 
-    fn release_state_machine(&mut self) -> Option<BackgroundJob> {
-        self.node.release_state_machine()
+    fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)> {
+        self.node.take().map(NodeMachine::finish_in_background)
     }
 
     fn log(&self, event: &Event, audit: &AuditLog) {
-        log::event(event, self.node.standing(), self.node.metadata(), audit);
-    }
-
-    fn observe_input(&mut self, now: Instant, input: &Input) {
-        self.observer.input(now, input);
-    }
-
-    fn observe_timeout(&mut self, now: Instant) {
-        self.observer.timeout(now);
+        log::event(event, self.node().standing(), self.node().metadata(), audit);
     }
 
     fn observe_settled(&mut self, now: Instant) {
-        self.observer.settled(now, &self.node);
+        let (node, observer) = self.parts();
+        observer.settled(now, node);
     }
 
     fn observe_panic(&mut self, now: Instant, text: &str) {
-        self.observer.panicked(now, text, &self.node);
+        let (node, observer) = self.parts();
+        observer.panicked(now, text, node);
     }
 
     fn observe_stop(&mut self) {

@@ -6,7 +6,6 @@
 use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex};
 
 use tokio::sync::mpsc;
@@ -47,7 +46,7 @@ impl Pool {
 
     /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job waits for a thread.
     ///
-    /// The job finds the current runtime and span there.
+    /// The job finds the current runtime and span there. It must not panic.
     pub(super) fn run(&self, job: impl FnOnce() + Send + 'static) {
         let job = Box::new(in_context(job));
         let mut queue = lock(&self.shared.0);
@@ -72,8 +71,7 @@ impl Pool {
         let (shared, alive) = (Arc::clone(&self.shared), self.alive.clone());
         let work = move || {
             while let Some(job) = next(&shared, idle_time) {
-                // A job reports its panic by dropping its result.
-                let _ = catch_unwind(AssertUnwindSafe(job));
+                job();
             }
             drop(alive);
         };

@@ -93,13 +93,13 @@ use crate::application::state_machine::StateMachine;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::formation::Founding;
 use crate::raft::Raft;
 
 pub use self::api::Said;
 pub use self::api::config::{Config, Gossip, Limits, Partitioning};
 pub use self::api::job::{BackgroundJob, Job};
 pub use self::api::start_error::{LimitError, StartError};
+pub use self::api::start_options::StartOptions;
 pub use self::api::stats::Stats;
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
@@ -114,9 +114,11 @@ pub use self::interface::memory::MemoryStorage;
 pub use self::interface::opaque::{OpaqueMessage, OpaqueReply, OpaqueRequest};
 pub use self::interface::output::NodeOutput;
 pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
-pub use self::interface::store_task::{StoreOperation, StoreTask};
+pub use self::interface::store_task::StoreTask;
 #[cfg(feature = "driver-core")]
-pub(crate) use self::interface::tidying::IDLE_TIME;
+pub(crate) use self::interface::{
+    job::JobWork, store_guard::StoreGuard, store_task::StoreOperation, tidying::IDLE_TIME,
+};
 pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
@@ -209,45 +211,23 @@ impl<S: StateMachine> Node<S> {
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
-        Node::start_with(Founding::Unrestricted, config, seed, durable, state_machine, now)
+        Node::start_with(&StartOptions::default(), config, seed, durable, state_machine, now)
     }
 
-    /// Starts a node like [`Node::start`], and restricts when it may found a cluster.
-    ///
-    /// # Errors
-    ///
-    /// Also fails if the node can neither found a cluster nor ask a peer to join one.
-    #[doc(hidden)]
-    pub fn start_with(
-        founding: Founding,
+    /// Starts a node like [`Node::start`], with further options.
+    pub(crate) fn start_with(
+        options: &StartOptions,
         config: Config,
         seed: Seed,
         durable: Durable,
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
-        let (cx, state) = route::start::parts(founding, config, seed, &durable, &state_machine, now)?;
+        let (cx, state) = route::start::parts(options.founding, config, seed, &durable, &state_machine, now)?;
         let mut node = Node::of_parts(cx, state, state_machine);
         node.core_mut().recover(durable)?;
+        node.core_mut().apply_options(options);
         Ok(node)
-    }
-
-    /// Limits the scrub of a node that has had no input yet.
-    #[cfg(feature = "quic-base")]
-    pub(crate) fn set_scrub_rate(&mut self, bytes_per_second: u64) {
-        self.core.state.repair.set_scrub_rate(self.core.cx.now, bytes_per_second);
-    }
-
-    /// Sets the priority of a node that has had no input yet.
-    #[cfg(feature = "quic-base")]
-    pub(crate) fn set_priority(&mut self, priority: u8) {
-        self.core.state.leadership.priority = priority;
-    }
-
-    /// Sets the first election timeout of a founding node that has had no input yet.
-    #[cfg(feature = "quic-base")]
-    pub(crate) fn set_first_election(&mut self, delay: Option<Duration>) {
-        self.core.first_election = delay;
     }
 
     /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.
@@ -269,6 +249,17 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl Core<'_> {
+    fn apply_options(&mut self, options: &StartOptions) {
+        if self.cx.raft.is_none() {
+            self.cx.expected_lineage = options.lineage;
+        }
+        if let Some(rate) = options.scrub_rate {
+            self.state.repair.set_scrub_rate(self.cx.now, rate);
+        }
+        self.state.leadership.priority = options.priority;
+        self.first_election = options.first_election;
+    }
+
     fn assert_invariants(&self) {
         self.cx.formation.assert_invariants();
         if let Some(raft) = &self.cx.raft {
@@ -307,7 +298,11 @@ impl Core<'_> {
     }
 
     fn note_time(&mut self, now: Instant) {
-        assert!(now >= self.cx.now, "time went back from {} to {now}", self.cx.now);
+        assert!(
+            now >= self.cx.now,
+            "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
+            self.cx.now
+        );
         if self.cx.formation.watches_for_pauses()
             && let Some(due) = self.next_deadline()
         {

@@ -10,7 +10,7 @@ use super::settings::Settings;
 use crate::base::id::NodeId;
 use crate::driver::Watched;
 use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Health};
+use crate::node::{Caller, Health, StartOptions};
 use crate::partition::metadata::NodeState;
 use crate::quic::{
     BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OnEvent, OperatorSource, RaftNode,
@@ -55,7 +55,7 @@ impl Process {
         let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
         let settings = NodeSettings {
             open_socket,
-            first_election,
+            options: StartOptions { first_election, ..StartOptions::default() },
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };

@@ -10,120 +10,110 @@
 
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Instant;
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::runtime;
-use crate::base::id::{ReadId, WriteId};
 use crate::base::primitives::{lock, unpoisoned};
-use crate::node::{IDLE_TIME, WriteBatch};
-use crate::partition::log::Read;
-use crate::partition::replica::io::Batch;
-use crate::partition::upkeep::{Upkeep, UpkeepResult};
-use crate::raft::Snapshot;
-use crate::storage::{Storage, StorageError};
+use crate::node::IDLE_TIME;
+use crate::storage::Storage;
 
 /// Maximum duration of a write for which a node should wait. Beside a longer one, two wake-ups do not matter.
 const FAST_WRITE: Duration = Duration::from_millis(2);
 /// Number of consecutive longer writes after which a disk counts as slow.
 const SLOW_WRITES: u32 = 2;
 
-/// The result of a [`Disk`](super::Disk) operation.
-#[derive(Debug)]
-pub enum Completion {
-    /// The result of [`Disk::submit`](super::Disk::submit), with the ID of the batch.
-    Written(WriteId, Result<(), StorageError>),
-    /// The result of [`Disk::read`](super::Disk::read).
-    Read(ReadId, Result<Vec<Batch>, StorageError>),
-    /// The result of [`Disk::save`](super::Disk::save).
-    Saved(Result<(), StorageError>),
-    /// The result of [`Disk::build`](super::Disk::build).
-    Built(Bytes),
+/// What the schedule needs to know about an operation.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum OperationKind {
+    Read,
+    Write,
+    /// A short write, during which the node will probably have nothing else to do.
+    LoneWrite,
+    Other,
 }
 
-/// Operation for the storage thread.
-pub(super) enum StorageCommand {
-    Write(WriteBatch),
-    Read(ReadId, Read),
-    Save(Snapshot),
-    CheckRoom(oneshot::Sender<bool>),
-    Upkeep(Upkeep, oneshot::Sender<UpkeepResult>),
-    VerifyAtNextStart,
+/// An operation of the store, which may have a result of type `T`.
+pub(super) struct Operation<T> {
+    pub(super) kind: OperationKind,
+    pub(super) run: Run<T>,
 }
+
+type Run<T> = Box<dyn FnOnce(&mut dyn Storage) -> Option<T> + Send>;
+
+/// A step of maintenance, for a store whose node does not schedule that. It returns whether more work remains.
+pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 
 /// Operations that wait for the storage thread.
-#[derive(Default)]
-struct Queue {
-    /// Batches and snapshots, in order.
-    writes: VecDeque<StorageCommand>,
+struct Queue<T> {
+    /// All operations but reads, in order.
+    writes: VecDeque<Operation<T>>,
     /// Reads, each with the number of writes that were queued before it.
-    reads: VecDeque<(u64, ReadId, Read)>,
+    reads: VecDeque<(u64, Operation<T>)>,
     begun: u64,
     done: u64,
     /// Whether the last operation was a write.
     has_written: bool,
 }
 
-impl Queue {
-    fn push(&mut self, command: StorageCommand) {
-        match command {
-            StorageCommand::Read(id, read) => self.reads.push_back((self.begun, id, read)),
-            write @ (StorageCommand::Write(_)
-            | StorageCommand::Save(_)
-            | StorageCommand::CheckRoom(_)
-            | StorageCommand::Upkeep(..)
-            | StorageCommand::VerifyAtNextStart) => {
-                self.begun += 1;
-                self.writes.push_back(write);
-            }
+impl<T> Queue<T> {
+    fn new() -> Queue<T> {
+        Queue { writes: VecDeque::new(), reads: VecDeque::new(), begun: 0, done: 0, has_written: false }
+    }
+
+    fn push(&mut self, operation: Operation<T>) {
+        if operation.kind == OperationKind::Read {
+            self.reads.push_back((self.begun, operation));
+        } else {
+            self.begun += 1;
+            self.writes.push_back(operation);
         }
     }
 
     /// Takes the next operation, alternating between writes and reads.
-    fn take(&mut self) -> Option<StorageCommand> {
+    fn take(&mut self) -> Option<Operation<T>> {
         let is_turn = self.has_written || self.writes.is_empty();
         self.has_written = false;
-        if let Some((_, id, read)) = self.reads.pop_front_if(|(before, ..)| is_turn && *before <= self.done) {
-            return Some(StorageCommand::Read(id, read));
+        if let Some((_, read)) = self.reads.pop_front_if(|(before, _)| is_turn && *before <= self.done) {
+            return Some(read);
         }
         let write = self.writes.pop_front()?;
         self.done += 1;
         self.has_written = true;
         Some(write)
     }
+
+    fn len(&self) -> usize {
+        self.writes.len() + self.reads.len()
+    }
 }
 
-/// Sends operations to a storage thread. When this is dropped, the thread completes them and closes the store.
-pub(super) struct StorageThread(Arc<Shared>);
+/// Sends operations to a storage thread. When this is dropped, the thread completes them and drops the store.
+pub(super) struct StorageThread<T>(Arc<Shared<T>>);
 
-struct Shared {
-    state: Mutex<State>,
+struct Shared<T> {
+    state: Mutex<State<T>>,
     has_changed: Condvar,
-    outbox: mpsc::UnboundedSender<Completion>,
+    outbox: mpsc::UnboundedSender<T>,
 }
 
-#[derive(Default)]
-struct State {
-    queue: Queue,
-    /// `None` while a thread uses the store, and after it has panicked.
+struct State<T> {
+    queue: Queue<T>,
+    /// `None` while a thread uses the store.
     store: Option<Store>,
     is_closed: bool,
-    has_panicked: bool,
 }
 
-impl StorageThread {
+impl<T: Send + 'static> StorageThread<T> {
     /// Moves `storage` to a new thread. The returned channel closes when the store may be opened again.
     pub(super) fn start(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<Completion>,
-    ) -> std::io::Result<(StorageThread, oneshot::Receiver<()>)> {
-        let store = Store { storage, tidiness: Ok(true), used_at: Instant::now(), slow_writes: 0 };
-        let state = Mutex::new(State { store: Some(store), ..State::default() });
-        let shared = Arc::new(Shared { state, has_changed: Condvar::new(), outbox });
+        outbox: mpsc::UnboundedSender<T>,
+        maintenance: Option<Maintenance>,
+    ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
+        let shared = Arc::new(Shared::new(storage, outbox, maintenance));
         let ((alive, gone), own) = (oneshot::channel::<()>(), Arc::clone(&shared));
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
             own.serve();
@@ -132,62 +122,56 @@ impl StorageThread {
         Ok((StorageThread(shared), gone))
     }
 
-    pub(super) fn send(&self, command: StorageCommand) {
-        self.0.state().push(command);
-        self.0.has_changed.notify_one();
-    }
-
-    /// Queues a write, and lets the current thread perform it if that thread may block and the disk is fast.
-    pub(super) fn write_here_if_fast(&self, batch: WriteBatch) {
+    /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
+    pub(super) fn send(&self, operation: Operation<T>) {
         let mut state = self.0.state();
-        state.push(StorageCommand::Write(batch));
-        let is_ready = state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
+        let is_for_here = operation.kind == OperationKind::LoneWrite
+            && state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
+        state.queue.push(operation);
         drop(state);
         let shared = Arc::clone(&self.0);
-        if !(is_ready && runtime::defer(Box::new(move || shared.write_here()))) {
+        if !(is_for_here && runtime::defer(Box::new(move || shared.write_here()))) {
             self.0.has_changed.notify_one();
         }
     }
 }
 
-impl Drop for StorageThread {
+impl<T> Drop for StorageThread<T> {
     fn drop(&mut self) {
-        self.0.state().is_closed = true;
+        lock(&self.0.state).is_closed = true;
         self.0.has_changed.notify_one();
     }
 }
 
-impl State {
-    fn push(&mut self, command: StorageCommand) {
-        if !self.has_panicked {
-            self.queue.push(command);
-        }
+impl<T: 'static> Shared<T> {
+    fn new(
+        storage: Box<dyn Storage>,
+        outbox: mpsc::UnboundedSender<T>,
+        maintenance: Option<Maintenance>,
+    ) -> Shared<T> {
+        let tidies_at = maintenance.as_ref().map(|_| Instant::now() + IDLE_TIME);
+        let store = Some(Store { storage, maintenance, tidies_at, slow_writes: 0 });
+        let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
+        Shared { state, has_changed: Condvar::new(), outbox }
     }
 
-    fn waiting(&self) -> usize {
-        self.queue.writes.len() + self.queue.reads.len()
-    }
-}
-
-impl Shared {
     /// Performs operations until the queue is closed, and maintenance while there are none.
     fn serve(&self) {
         let mut state = self.state();
-        while !state.has_panicked {
+        loop {
             if state.is_closed
-                && state.waiting() == 0
+                && state.queue.len() == 0
                 && let Some(store) = state.store.take()
             {
                 drop(state);
-                return store.finish();
+                return drop(store);
             }
             let pause = match &state.store {
                 None => IDLE_TIME,
-                Some(_) if state.waiting() > 0 => Duration::ZERO,
-                Some(store) if store.tidiness == Ok(true) => {
-                    IDLE_TIME.saturating_sub(store.used_at.elapsed())
+                Some(_) if state.queue.len() > 0 => Duration::ZERO,
+                Some(store) => {
+                    store.tidies_at.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
                 }
-                Some(_) => Duration::MAX,
             };
             state = if pause.is_zero() {
                 self.report(self.step(state));
@@ -199,92 +183,71 @@ impl Shared {
     }
 
     /// Performs a write in place of the storage thread, unless that has begun it or has other operations.
-    fn write_here(self: Arc<Shared>) -> runtime::Report {
+    fn write_here(self: Arc<Shared<T>>) -> runtime::Report {
         let state = self.state();
-        let is_alone =
-            state.waiting() == 1 && matches!(state.queue.writes.front(), Some(StorageCommand::Write(_)));
+        let is_alone = state.queue.len() == 1
+            && state.queue.writes.front().is_some_and(|write| write.kind == OperationKind::LoneWrite);
+        let was_tidy = state.store.as_ref().is_some_and(|store| store.tidies_at.is_none());
+        let result = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
+        let state = self.state();
         // After a pause, the storage thread sleeps without a timeout, and has to schedule its maintenance.
-        let was_tidy = state.store.as_ref().is_some_and(|store| store.tidiness == Ok(false));
-        let completion = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
-        let state = self.state();
-        let has_work = state.waiting() > 0 || state.is_closed || state.has_panicked;
+        let has_maintenance = was_tidy && state.store.as_ref().is_some_and(|store| store.tidies_at.is_some());
+        let has_work = state.queue.len() > 0 || state.is_closed || has_maintenance;
         drop(state);
-        if has_work || was_tidy {
+        if has_work {
             self.has_changed.notify_one();
         }
-        Box::new(move || self.report(completion))
+        Box::new(move || self.report(result))
     }
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
-    fn step(&self, mut state: MutexGuard<'_, State>) -> Option<Completion> {
-        let (mut store, command) = (state.store.take()?, state.queue.take());
+    fn step(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T> {
+        let (mut store, operation) = (state.store.take()?, state.queue.take());
         drop(state);
-        let done = catch_unwind(AssertUnwindSafe(move || {
-            let completion = store.perform(command);
-            (Store { used_at: Instant::now(), ..store }, completion)
-        }));
-        let mut state = self.state();
-        let Ok((store, completion)) = done else {
-            state.has_panicked = true;
-            state.queue = Queue::default();
-            return None;
-        };
-        state.store = Some(store);
-        completion
+        let result = store.perform(operation);
+        self.state().store = Some(store);
+        result
     }
 
-    fn report(&self, completion: Option<Completion>) {
-        if let Some(completion) = completion {
-            let _ = self.outbox.send(completion);
+    fn report(&self, result: Option<T>) {
+        if let Some(result) = result {
+            let _ = self.outbox.send(result);
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, State<T>> {
         lock(&self.state)
     }
 }
 
 struct Store {
     storage: Box<dyn Storage>,
-    /// Whether more maintenance may be possible, or the first error of a write. After an error no write may follow.
-    tidiness: Result<bool, StorageError>,
-    /// End of the last operation.
-    used_at: Instant,
+    maintenance: Option<Maintenance>,
+    /// Time of its next step, unless an operation comes first.
+    tidies_at: Option<Instant>,
     /// Number of consecutive writes that took longer than [`FAST_WRITE`].
     slow_writes: u32,
 }
 
 impl Store {
     /// Performs an operation, or a step of maintenance if there is none.
-    fn perform(&mut self, command: Option<StorageCommand>) -> Option<Completion> {
-        let Store { storage, tidiness, slow_writes, .. } = self;
-        match command {
-            Some(StorageCommand::Write(batch)) => {
-                let began = Instant::now();
-                let written = tidiness.clone().and_then(|_| storage.write(&batch));
-                *slow_writes = if began.elapsed() > FAST_WRITE { slow_writes.saturating_add(1) } else { 0 };
-                *tidiness = written.clone().map(|()| true);
-                return Some(Completion::Written(batch.id, written));
-            }
-            Some(StorageCommand::Read(id, read)) => return Some(Completion::Read(id, storage.read(&read))),
-            Some(StorageCommand::Save(snapshot)) => return Some(Completion::Saved(storage.save(&snapshot))),
-            Some(StorageCommand::CheckRoom(result)) => {
-                _ = result.send(tidiness.is_ok() && storage.regains_room())
-            }
-            Some(StorageCommand::Upkeep(task, result)) => {
-                let done = tidiness.clone().and_then(|_| storage.upkeep(&task));
-                *tidiness = done.map(|done| _ = result.send(done)).map(|()| true);
-            }
-            Some(StorageCommand::VerifyAtNextStart) => storage.verify_at_next_start(),
-            None => *tidiness = storage.tidy(),
+    fn perform<T>(&mut self, operation: Option<Operation<T>>) -> Option<T> {
+        let Some(Operation { kind, run }) = operation else {
+            let has_more = self.maintenance.as_mut().is_some_and(|step| step(&mut *self.storage));
+            self.tidies_at = has_more.then(|| Instant::now() + IDLE_TIME);
+            return None;
+        };
+        let began = Instant::now();
+        let result = run(&mut *self.storage);
+        let ended = Instant::now();
+        if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
+            self.slow_writes =
+                if ended - began > FAST_WRITE { self.slow_writes.saturating_add(1) } else { 0 };
         }
-        None
-    }
-
-    fn finish(mut self) {
-        if let Err(error) = self.tidiness.and_then(|_| self.storage.finish()) {
-            tracing::warn!("the store was not closed cleanly: {error}");
+        if self.tidies_at.is_some() || (self.maintenance.is_some() && kind != OperationKind::Read) {
+            self.tidies_at = Some(ended + IDLE_TIME);
         }
+        result
     }
 }
 

@@ -3,9 +3,12 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;
-use crate::base::id::{Offset, PartitionId, TopicId};
-use crate::driver::{Disk as _, ThreadDisk, run_dedicated};
-use crate::node::{Durable, MemoryStorage};
+use crate::base::id::{Offset, PartitionId, ReadId, TopicId};
+use crate::driver::{Completion, Disk as _, ThreadDisk, run_dedicated};
+use crate::node::{Durable, MemoryStorage, StorageError, WriteBatch};
+use crate::partition::log::Read;
+use crate::partition::replica::io::Batch;
+use crate::raft::Snapshot;
 
 type Outcome = fn() -> Result<(), StorageError>;
 
@@ -128,32 +131,30 @@ async fn panic_during_a_read_is_reported_without_a_write() {
     disk.close().await;
 }
 
+fn operation(kind: OperationKind) -> Operation<()> {
+    Operation { kind, run: Box::new(|_| None) }
+}
+
 #[test]
 fn read_waits_for_all_earlier_writes_and_no_later_one() {
-    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
-    let read = Read { partition, from: Offset::new(0), until: Offset::new(1), bytes: 1 };
-    let write = || StorageCommand::Write(WriteBatch::default());
-    let mut queue = Queue::default();
-    for command in [write(), write(), StorageCommand::Read(ReadId::new(1), read), write()] {
-        queue.push(command);
+    let mut queue = Queue::new();
+    for kind in [OperationKind::Write, OperationKind::Write, OperationKind::Read, OperationKind::Write] {
+        queue.push(operation(kind));
     }
     let mut order = core::iter::from_fn(|| queue.take());
-    assert_eq!(order.position(|command| matches!(command, StorageCommand::Read(..))), Some(2));
+    assert_eq!(order.position(|operation| operation.kind == OperationKind::Read), Some(2));
 }
 
 #[test]
 fn runtime_performs_a_write_only_if_no_other_operation_waits() {
     for (queued, left) in [(1, 0), (2, 2)] {
-        let storage = Box::new(MemoryStorage::default());
-        let store = Store { storage, tidiness: Ok(true), used_at: Instant::now(), slow_writes: 0 };
-        let state = Mutex::new(State { store: Some(store), ..State::default() });
         let shared =
-            Arc::new(Shared { state, has_changed: Condvar::new(), outbox: mpsc::unbounded_channel().0 });
+            Arc::new(Shared::new(Box::new(MemoryStorage::default()), mpsc::unbounded_channel().0, None));
         for _ in 0..queued {
-            shared.state().push(StorageCommand::Write(WriteBatch::default()));
+            shared.state().queue.push(operation(OperationKind::LoneWrite));
         }
         Arc::clone(&shared).write_here()();
-        assert_eq!(shared.state().waiting(), left);
+        assert_eq!(shared.state().queue.len(), left);
     }
 }
 
@@ -188,15 +189,14 @@ impl Storage for Reporting {
 fn write_after_a_pause_runs_on_the_runtime_and_is_followed_by_maintenance() {
     let test = async {
         let (sender, mut reports) = mpsc::unbounded_channel();
-        let (thread, _gone) =
-            StorageThread::start(Box::new(Reporting(sender)), mpsc::unbounded_channel().0).unwrap();
+        let mut disk = ThreadDisk::start(Reporting(sender)).unwrap();
         let mut next =
             async || tokio::time::timeout(Duration::from_secs(30), reports.recv()).await.unwrap().unwrap();
         assert_eq!(next().await, "tidy");
         // The storage thread takes a write that arrives before it has fallen asleep.
         for _ in 0..100 {
             tokio::time::sleep(IDLE_TIME).await;
-            thread.write_here_if_fast(WriteBatch::default());
+            disk.submit_while_idle(WriteBatch::default());
             let writer = next().await;
             assert_eq!(next().await, "tidy");
             if writer == "rivven node" {

@@ -384,4 +384,12 @@ pub enum Event {
         /// Log index of the snapshot, which has the rest of the state.
         snapshot: LogIndex,
     },
+    /// The driver of a [`NodeMachine`](crate::node::NodeMachine) has a bug. This is reported once for each duty.
+    #[non_exhaustive]
+    DutyViolated {
+        /// Number of the duty in `docs/develop/custom-driver.md`.
+        duty: u8,
+        /// What the driver has done, as a sentence for the log.
+        reason: String,
+    },
 }

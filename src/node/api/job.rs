@@ -9,7 +9,7 @@
 //! [state machine](crate::node::executor), a query on a frozen copy, or an [audit](crate::node::divergence::audits).
 
 use super::io::Input;
-use crate::application::state_machine::Frozen;
+use crate::application::state_machine::{Frozen, catch_panic};
 use crate::base::id::NodeId;
 use crate::node::compat;
 use crate::node::context::work::Work;
@@ -74,6 +74,12 @@ impl BackgroundJob {
     #[must_use]
     pub fn run_while(self, mut continues: impl FnMut() -> bool) -> Input {
         compat::job::encode(self.work.run(&mut continues), self.node)
+    }
+
+    /// Runs the job, and turns a panic into the result of one that could not run.
+    pub(crate) fn run_or_fail(self, continues: &mut dyn FnMut() -> bool) -> Input {
+        let failed = self.work.failed();
+        compat::job::encode(catch_panic(|| self.work.run(continues)).unwrap_or(failed), self.node)
     }
 
     /// Returns the input to pass to the node if the driver cannot run the job.

@@ -10,6 +10,7 @@ mod rejection;
 mod request;
 mod said;
 pub(super) mod start_error;
+pub(super) mod start_options;
 pub(super) mod stats;
 mod status;
 mod unfitness;

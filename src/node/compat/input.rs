@@ -83,7 +83,7 @@ fn encode(job: JobId, from: Caller, tagged: &Tagged) -> Input {
 }
 
 /// Encodes [`StoreResult::RoomIsBack`].
-pub(in crate::node) fn room_is_back(node: NodeId, now: Instant) -> Input {
+pub(crate) fn room_is_back(node: NodeId, now: Instant) -> Input {
     encode(JobId::at(now), Caller::Node(node), &Tagged::RoomIsBack)
 }
 
@@ -104,9 +104,11 @@ impl Input {
     }
 
     /// Creates the input that tells `node` the lineage of the senders of the following messages, until the next such input.
+    ///
+    /// A transport that carries [`Message`](crate::node::Message)s needs it to tell a member from a node of another cluster with
+    /// the same ID. An [`OpaqueMessage`](crate::node::OpaqueMessage) has the lineage itself.
     #[must_use]
-    #[doc(hidden)]
-    pub fn stamp(node: NodeId, lineage: Option<Lineage>) -> Input {
+    pub fn peer_lineage(node: NodeId, lineage: Option<Lineage>) -> Input {
         encode(JobId::new(STAMP), Caller::Node(node), &Tagged::Stamp(lineage))
     }
 

@@ -56,7 +56,7 @@ mod exchange;
 mod extension;
 mod health;
 pub(super) mod ids;
-pub(super) mod input;
+pub(crate) mod input;
 pub(super) mod job;
 pub(super) mod message;
 mod records;

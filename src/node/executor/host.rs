@@ -20,6 +20,7 @@ use crate::base::id::LogIndex;
 use crate::cluster_state::ledger::{ClusterState, Effect};
 use crate::node::compat::said::Tap;
 use crate::node::context::work::Work;
+use crate::node::protocol::job::JobResult;
 
 /// The bytes that a client wants to pass to the state machine.
 #[derive(Clone, Copy)]
@@ -37,6 +38,8 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// Whether the pending task has been handed out.
     is_taken: bool,
     results: Results,
+    /// The task of a state machine that stays here, or `None` if it may be lent.
+    local: Option<Local>,
     /// Whether the state has changed since its progress was last asked for.
     has_changed: bool,
     /// Whether a snapshot has replaced it since then, so that any key may have changed.
@@ -47,6 +50,14 @@ pub(in crate::node) struct Host<T: ?Sized> {
     pub(in crate::node) slot: T,
 }
 
+/// The task of a state machine that cannot move to another thread.
+#[derive(Default)]
+struct Local {
+    /// The task from when its job is handed out until that runs.
+    task: Option<ExecutorTask>,
+    results: Results,
+}
+
 impl<T> Host<T> {
     pub(in crate::node) fn new(slot: T) -> Host<T> {
         Host {
@@ -54,6 +65,7 @@ impl<T> Host<T> {
             initial_state: None,
             is_taken: false,
             results: Results::default(),
+            local: None,
             has_changed: false,
             is_replaced: false,
             tap: Tap::default(),
@@ -74,7 +86,6 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Returns the work that drops the state machine, and `copies` of its state. Nothing may call it afterwards.
-    #[cfg(feature = "driver-core")]
     pub(in crate::node) fn release(&mut self, copies: impl Send + 'static) -> Option<Work> {
         self.slot.release(Box::new((copies, core::mem::take(&mut self.results), self.authorizer.take())))
     }
@@ -112,30 +123,42 @@ impl Host<dyn Slot + '_> {
         self.initial_state = None;
     }
 
-    pub(in crate::node) fn may_lend(&self) -> bool {
-        self.slot.allows_lending() && !self.is_taken
+    /// Makes jobs stand for tasks, which [`run_local`](Host::run_local) carries out.
+    pub(in crate::node) fn keep_local(&mut self) {
+        self.local = Some(Local::default());
     }
 
-    /// Moves the state machine into the work that carries out a task.
+    pub(in crate::node) fn may_lend(&self) -> bool {
+        (self.slot.allows_lending() || self.local.is_some()) && !self.is_taken
+    }
+
+    /// Returns the work that carries out a task. Unless the state machine is local, it moves there.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let work = self.slot.lend(task)?;
+        let work = if let Some(local) = &mut self.local {
+            local.task = Some(task);
+            // If it runs elsewhere, there are no results, so the node makes the first call itself.
+            let done = JobResult::Executed { count: 1 };
+            Work::with_state_machine(done.clone(), |_| done)
+        } else {
+            self.slot.lend(task)?
+        };
         self.is_taken = true;
         Some(work)
     }
 
-    /// Carries out a task on this thread. Returns the number of its entries or read-only calls that are done.
-    pub(in crate::node) fn run(&mut self, task: ExecutorTask, continues: &mut dyn FnMut() -> bool) -> usize {
-        let mut results = Results::default();
-        let count = task.run(self.get_mut(), &mut results, continues);
-        self.results = results;
-        self.is_taken = true;
-        count
+    /// Carries out the task of a local state machine. Returns the number of its entries or read-only calls that are done.
+    pub(in crate::node) fn run_local(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<usize> {
+        let local = self.local.as_mut()?;
+        Some(local.task.take()?.run(self.slot.get_mut(), &mut local.results, continues))
     }
 
-    /// Takes the state machine back from a task that has ended, with the results.
+    /// Takes the results of a task that has ended, and the state machine.
     pub(in crate::node) fn take_back(&mut self) {
-        if core::mem::take(&mut self.is_taken) && self.slot.allows_lending() {
-            self.results = self.slot.take_back();
+        if core::mem::take(&mut self.is_taken) {
+            self.results = match &mut self.local {
+                Some(local) => core::mem::take(local).results,
+                None => self.slot.take_back(),
+            };
         }
     }
 

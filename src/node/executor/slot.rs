@@ -30,7 +30,6 @@ pub(in crate::node) trait Slot {
     fn take_back(&mut self) -> Results;
 
     /// Returns the work that drops the state machine after `others`, if that is allowed.
-    #[cfg(feature = "driver-core")]
     fn release(&mut self, others: Box<dyn Send>) -> Option<Work>;
 }
 
@@ -92,7 +91,6 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
         self.return_slot.take_results()
     }
 
-    #[cfg(feature = "driver-core")]
     fn release(&mut self, others: Box<dyn Send>) -> Option<Work> {
         let release = self.release.take()?;
         Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), others))

@@ -3,7 +3,7 @@
 //! Each input or timeout begins a *drain*, whose outputs come in this order:
 //!
 //! ```text
-//!   dials, lineage, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job ─► Stop
+//!   dials, lineage, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job, violated duties ─► Stop
 //! ```
 //!
 //! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
@@ -11,20 +11,21 @@
 //! look at it between two jobs.
 
 use core::time::Duration;
-use std::sync::Arc;
 
 use super::input::{Content, NodeInput};
-use super::job::{Kind, NodeJob};
+use super::job::{JobWork, NodeJob};
 use super::opaque::OpaqueMessage;
 use super::output::NodeOutput;
-use super::store_task::{Failure, StoreOperation, StoreTask};
+use super::receipt::{Receipt, WorkKind};
+use super::store_task::{StoreOperation, StoreTask};
 use super::tidying::Tidying;
+use super::watchdog::Watchdog;
 use crate::base::id::PeerName;
 use crate::base::time::Instant;
 use crate::node::compat::stamp::Stamped;
 use crate::node::context::work::Work;
-use crate::node::protocol::{Incoming, LocalInput, StoreResult};
-use crate::node::{Core, Output};
+use crate::node::protocol::{Incoming, LocalInput, Requester};
+use crate::node::{BackgroundJob, Core, Output, compat};
 
 /// Interval at which the node asks for the wall-clock time.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,19 +37,22 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What the driver has been asked to do, beside the outputs of the node itself.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Duties {
     phase: Phase,
     /// Configured peers for which there was no `Dial` yet.
-    pub(super) undialed: Vec<PeerName>,
+    undialed: Vec<PeerName>,
     /// Revision of the last policy that was returned.
-    pub(super) policy: Option<u64>,
+    policy: Option<u64>,
     is_lineage_reported: bool,
     reads_wall_clock_at: Instant,
     checks_room_at: Instant,
-    /// `None` if the driver schedules the maintenance of its store itself.
-    pub(super) tidying: Option<Tidying>,
-    store_failure: Failure,
+    tidying: Tidying,
+    /// Number of tasks so far, apart from reads.
+    changes: u64,
+    /// Whether the store has detached a saver, so that saving a snapshot is a job.
+    has_saver: bool,
+    watchdog: Watchdog,
     /// Start of the graceful shutdown for which there was no `Stop` yet.
     leaves_since: Option<Instant>,
     is_halt_reported: bool,
@@ -73,21 +77,55 @@ impl Duties {
             is_lineage_reported: false,
             reads_wall_clock_at: node.cx.now,
             checks_room_at: node.cx.now,
-            tidying: Some(Tidying::default()),
-            store_failure: Failure::default(),
+            tidying: Tidying::default(),
+            changes: 0,
+            has_saver: false,
+            watchdog: Watchdog::new(node.cx.config.id, node.cx.config.peers.clone()),
             leaves_since: None,
             is_halt_reported: false,
         }
     }
 
     pub(super) fn handle(&mut self, node: &mut Core<'_>, now: Instant, input: NodeInput) {
-        self.note_store_result(now, &input.0);
-        let Content::ForNode(incoming) = input.0 else { return };
+        if input.receipt.is_some_and(|receipt| !self.accept(now, &receipt)) {
+            return;
+        }
+        let incoming = match input.content {
+            Content::Authenticated(incoming) => incoming,
+            Content::Input(input) => compat::input::decode(input, node.cx.config.id),
+            Content::None => return,
+        };
         self.phase = Phase::Readings;
-        if matches!(incoming, Incoming::Local(LocalInput::Leave)) {
-            self.leaves_since.get_or_insert(now);
+        if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
+            self.watchdog.note_request(*id);
+        } else if let Incoming::Local(input) = &incoming {
+            self.note_local(now, input);
         }
         node.step(now, incoming);
+    }
+
+    pub(super) fn has_issued(&self, job: &NodeJob) -> bool {
+        self.watchdog.has_issued(&job.receipt)
+    }
+
+    /// Notes the result of a task or a job. Returns whether it is for this node.
+    fn accept(&mut self, now: Instant, receipt: &Receipt) -> bool {
+        let is_own = self.watchdog.accept(receipt);
+        if is_own && receipt.kind == WorkKind::Task {
+            self.has_saver |= receipt.findings.has_saver;
+            self.tidying.note_ended(now, receipt.findings.is_tidy);
+        }
+        is_own
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern only the node")]
+    fn note_local(&mut self, now: Instant, input: &LocalInput) {
+        match input {
+            LocalInput::Leave => _ = self.leaves_since.get_or_insert(now),
+            LocalInput::Link { name, .. } => self.watchdog.note_link(name),
+            LocalInput::WallClock(_) => self.watchdog.note_wall_clock(),
+            _ => {}
+        }
     }
 
     pub(super) fn fire_timers(&mut self, node: &mut Core<'_>, now: Instant) {
@@ -100,7 +138,7 @@ impl Duties {
             return None;
         }
         let others =
-            [node.next_deadline(), self.checks_room_at(node), self.tidies_at(), self.leaves_at(node)];
+            [node.next_deadline(), self.checks_room_at(node), self.tidying.deadline(), self.leaves_at(node)];
         Some(others.into_iter().flatten().fold(self.reads_wall_clock_at, Instant::min))
     }
 
@@ -132,14 +170,17 @@ impl Duties {
                     return Some(NodeOutput::Settled);
                 }
                 Phase::End => {
+                    if let Some(work) = node.lend_state_machine() {
+                        return Some(NodeOutput::Job(self.background(node, work)));
+                    }
                     if let Some(last) =
-                        node.lend_state_machine().map(background).or_else(|| self.poll_stop(node))
+                        self.watchdog.poll().map(NodeOutput::Event).or_else(|| self.poll_stop(node))
                     {
                         return Some(last);
                     }
                     self.phase = Phase::Drained;
                 }
-                Phase::Drained => return None,
+                Phase::Drained => return self.watchdog.poll().map(NodeOutput::Event),
             }
         }
     }
@@ -160,13 +201,14 @@ impl Duties {
         let now = node.cx.now;
         if self.reads_wall_clock_at <= now {
             self.reads_wall_clock_at = now + WALL_CLOCK_INTERVAL;
+            self.watchdog.note_reading();
             return Some(NodeOutput::ReadWallClock);
         }
         if self.checks_room_at(node).is_some_and(|due| due <= now) {
             self.checks_room_at = now + ROOM_INTERVAL;
             return Some(self.store(StoreOperation::CheckRoom));
         }
-        if self.tidies_at().is_some_and(|due| due <= now) {
+        if self.tidying.deadline().is_some_and(|due| due <= now) {
             return Some(self.store(StoreOperation::Tidy));
         }
         None
@@ -177,42 +219,45 @@ impl Duties {
     }
 
     pub(super) fn task(&mut self, operation: StoreOperation) -> StoreTask {
-        if let Some(tidying) = &mut self.tidying {
-            tidying.note_begun();
-        }
-        StoreTask { operation, failure: Arc::clone(&self.store_failure) }
+        self.tidying.note_begun();
+        let task = StoreTask { operation, after: self.changes, receipt: self.watchdog.issue(WorkKind::Task) };
+        self.changes += u64::from(!task.is_read());
+        task
     }
 
-    /// Updates the schedule of the store's maintenance, if an input is the result of a task.
-    fn note_store_result(&mut self, now: Instant, input: &Content) {
-        let Some(tidying) = &mut self.tidying else { return };
-        match input {
-            Content::Tidied { has_more } => tidying.set_tidy(!has_more),
-            Content::ForNode(Incoming::Local(LocalInput::Store(
-                StoreResult::Written(_) | StoreResult::Upkeep(_),
-            ))) => tidying.set_tidy(false),
-            Content::ForNode(Incoming::Local(LocalInput::Store(_))) | Content::NoResult => {}
-            Content::ForNode(_) => return,
-        }
-        tidying.note_ended(now);
+    fn job(&mut self, work: JobWork) -> NodeJob {
+        NodeJob { work, receipt: self.watchdog.issue(WorkKind::Job) }
+    }
+
+    pub(super) fn background(&mut self, node: &Core<'_>, work: Work) -> NodeJob {
+        self.job(JobWork::Background(BackgroundJob::new(node.cx.config.id, work)))
     }
 
     fn translate(&mut self, node: &mut Core<'_>, output: Output) -> NodeOutput {
         match output {
             Output::Write(batch) => self.store(StoreOperation::Write(batch)),
             Output::Read { id, read } => self.store(StoreOperation::Read { id, read }),
+            Output::SaveSnapshot(snapshot) if self.has_saver => {
+                NodeOutput::Job(self.job(JobWork::SaveSnapshot(snapshot)))
+            }
             Output::SaveSnapshot(snapshot) => self.store(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
                 let job = node.cx.jobs.waiting.take().expect("one snapshot job waits for each announcement");
-                NodeOutput::Job(NodeJob(Kind::Snapshot(job)))
+                NodeOutput::Job(self.job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
                 let stamp = node.cx.stamp().map(|lineage| (node.cx.config.id, lineage));
                 NodeOutput::Send { to, message: OpaqueMessage(Stamped { stamp, message }) }
             }
-            Output::Dial(name) => NodeOutput::Dial(name),
+            Output::Dial(name) => {
+                self.watchdog.note_dial(&name);
+                NodeOutput::Dial(name)
+            }
             Output::HangUp(name) => NodeOutput::HangUp(name),
-            Output::Reply { id, reply } => NodeOutput::Reply { id, reply: reply.into() },
+            Output::Reply { id, reply } => {
+                self.watchdog.note_reply(id);
+                NodeOutput::Reply { id, reply: reply.into() }
+            }
             Output::Gossip(output) => NodeOutput::Gossip(output),
             Output::Event(event) => NodeOutput::Event(event),
         }
@@ -224,7 +269,7 @@ impl Duties {
             return Some(NodeOutput::Policy(node.cx.cluster_state.policy().clone()));
         }
         if let Some(work) = node.take_work() {
-            return Some(background(work));
+            return Some(NodeOutput::Job(self.background(node, work)));
         }
         node.take_upkeep().map(|task| self.store(StoreOperation::Upkeep(task)))
     }
@@ -241,10 +286,6 @@ impl Duties {
         Some(NodeOutput::Stop(Ok(())))
     }
 
-    fn tidies_at(&self) -> Option<Instant> {
-        self.tidying.as_ref()?.deadline()
-    }
-
     fn checks_room_at(&self, node: &Core<'_>) -> Option<Instant> {
         node.accepts_only_deletions().then_some(self.checks_room_at)
     }
@@ -255,8 +296,4 @@ impl Duties {
         let extension = if node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
         Some(since + LEAVE_TIMEOUT + extension)
     }
-}
-
-fn background(work: Work) -> NodeOutput {
-    NodeOutput::Job(NodeJob(Kind::Background(work)))
 }

@@ -3,28 +3,31 @@
 use std::sync::Arc;
 
 use super::opaque::{OpaqueMessage, OpaqueRequest};
+use super::receipt::Receipt;
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::time::WallSeconds;
-use crate::node::protocol::{Incoming, LocalInput, Requester};
-use crate::node::{Input, LinkState, Request, compat};
+use crate::node::protocol::{Incoming, Requester};
+use crate::node::{Input, LinkState, Request};
 use crate::swim;
 
 /// An input of a [`NodeMachine`](crate::node::NodeMachine).
 ///
 /// Besides these constructors, [`StoreTask::run`](crate::node::StoreTask::run) and [`NodeJob::run`](crate::node::NodeJob::run) return inputs.
 #[derive(Debug)]
-pub struct NodeInput(pub(super) Content);
+pub struct NodeInput {
+    pub(super) content: Content,
+    /// The task or job whose result this is.
+    pub(super) receipt: Option<Receipt>,
+}
 
 #[derive(Debug)]
 pub(super) enum Content {
-    ForNode(Incoming),
-    /// The store has done a step of maintenance.
-    Tidied {
-        has_more: bool,
-    },
-    /// A task of the store has ended without a result for the node.
-    NoResult,
+    /// A message with the lineage of its sender, or a request with the name of its caller.
+    Authenticated(Incoming),
+    Input(Input),
+    /// A task has ended without a result for the node.
+    None,
 }
 
 impl NodeInput {
@@ -49,7 +52,7 @@ impl NodeInput {
     /// Reports that the connection of a [`NodeOutput::Dial`](crate::node::NodeOutput::Dial) came up or went down.
     #[must_use]
     pub fn link(name: PeerName, state: LinkState) -> NodeInput {
-        NodeInput::local(LocalInput::Link { name, state })
+        Input::Link { name, state }.into()
     }
 
     /// Reports that the transport has dropped a message to this node, so that no caller waits for its response.
@@ -61,41 +64,49 @@ impl NodeInput {
     /// Raft probes the peer until it responds. This changes no membership and marks no node dead.
     #[must_use]
     pub fn unreachable(node: NodeId) -> NodeInput {
-        NodeInput::local(LocalInput::Unreachable(node))
+        Input::Unreachable(node).into()
     }
 
     /// Reports a datagram, a request, an answer or a DNS result for SWIM.
     #[must_use]
     pub fn gossip(input: swim::Input) -> NodeInput {
-        NodeInput::local(LocalInput::Gossip(input))
+        Input::Gossip(input).into()
     }
 
     /// Reports the wall-clock time after [`NodeOutput::ReadWallClock`](crate::node::NodeOutput::ReadWallClock). It may jump in either direction.
     #[must_use]
     pub fn wall_clock(time: WallSeconds) -> NodeInput {
-        NodeInput::local(LocalInput::WallClock(time))
+        Input::WallClock(time).into()
     }
 
     /// Begins a graceful shutdown, which ends with [`NodeOutput::Stop`](crate::node::NodeOutput::Stop). The node remains a member of the cluster.
     #[must_use]
     #[doc(alias("shutdown", "graceful_shutdown"))]
     pub fn leave() -> NodeInput {
-        NodeInput::local(LocalInput::Leave)
+        Input::Leave.into()
     }
 
-    /// Translates an input of the node `own`, for a driver whose disk and observers use [`Input`].
+    /// Returns the input as observers and flight recordings know it, unless it has no such form.
+    ///
+    /// That excludes the inputs of [`message`](NodeInput::message) and [`request`](NodeInput::request), so a driver that
+    /// records its node creates those from an [`Input`]. It also excludes results that do not change the node.
     #[must_use]
-    #[doc(hidden)]
-    #[inline]
-    pub fn of_released(input: Input, own: NodeId) -> NodeInput {
-        NodeInput::of(compat::input::decode(input, own))
+    pub fn observed(&self) -> Option<&Input> {
+        if let Content::Input(input) = &self.content { Some(input) } else { None }
     }
 
-    pub(super) fn of(incoming: Incoming) -> NodeInput {
-        NodeInput(Content::ForNode(incoming))
+    fn of(incoming: Incoming) -> NodeInput {
+        NodeInput { content: Content::Authenticated(incoming), receipt: None }
     }
 
-    pub(super) fn local(input: LocalInput) -> NodeInput {
-        NodeInput::of(Incoming::Local(input))
+    pub(super) fn result(receipt: Receipt, input: Option<Input>) -> NodeInput {
+        NodeInput { content: input.map_or(Content::None, Content::Input), receipt: Some(receipt) }
+    }
+}
+
+/// Converts an input of a transport that was written for [`Node`](crate::node::Node).
+impl From<Input> for NodeInput {
+    fn from(input: Input) -> NodeInput {
+        NodeInput { content: Content::Input(input), receipt: None }
     }
 }

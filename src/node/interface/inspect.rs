@@ -124,14 +124,6 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.cluster_state.lineage()
     }
 
-    /// Lets a node that is no member yet join only the cluster with this lineage. Call it before the first input.
-    #[doc(hidden)]
-    pub fn expect_lineage(&mut self, lineage: crate::node::Lineage) {
-        if self.core.cx.raft.is_none() {
-            self.core.cx.expected_lineage = Some(lineage);
-        }
-    }
-
     /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
@@ -223,14 +215,12 @@ impl<S> Node<S> {
     }
 
     /// Makes a pause restart the wait before a bootstrap, as [`NodeMachine`](crate::node::NodeMachine) does.
-    #[doc(hidden)]
-    pub fn detect_pauses(&mut self) {
+    pub(crate) fn detect_pauses(&mut self) {
         self.core.cx.formation.detect_pauses();
     }
 
     /// Makes queries wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
-    #[doc(hidden)]
-    pub fn hold_queries(&mut self) {
+    pub(crate) fn hold_queries(&mut self) {
         self.core.state.waiting_queries.is_enabled = true;
     }
 

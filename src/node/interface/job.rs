@@ -3,22 +3,27 @@
 use core::fmt;
 
 use super::input::NodeInput;
+use super::receipt::Receipt;
+use super::store_task::saved;
 use crate::application::state_machine::{Frozen, catch_panic};
-use crate::base::id::NodeId;
-use crate::node::context::work::Work;
-use crate::node::protocol::job::JobResult;
-use crate::node::protocol::{Incoming, LocalInput, StoreResult};
-use crate::node::{BackgroundJob, Job};
+use crate::node::{BackgroundJob, Input};
+use crate::raft::Snapshot;
 
-/// Work that can take seconds, such as calls of the state machine, a snapshot or a reassignment plan.
+/// Work that can take seconds, such as calling the state machine, building or saving a snapshot, or planning reassignments.
 ///
 /// Run every job, because the node waits for its result. Jobs may run concurrently and end in any order.
 #[must_use = "the node waits for the result of each job"]
-pub struct NodeJob(pub(super) Kind);
+pub struct NodeJob {
+    pub(super) work: JobWork,
+    pub(super) receipt: Receipt,
+}
 
-pub(super) enum Kind {
-    Snapshot(Frozen),
-    Background(Work),
+/// The content of a [`NodeJob`].
+pub(crate) enum JobWork {
+    BuildSnapshot(Frozen),
+    /// Uses the saver that a task has detached from the store.
+    SaveSnapshot(Snapshot),
+    Background(BackgroundJob),
 }
 
 impl NodeJob {
@@ -34,19 +39,24 @@ impl NodeJob {
     /// first commands of a batch are answered without waiting for the last ones.
     #[must_use]
     pub fn run_while(self, mut continues: impl FnMut() -> bool) -> NodeInput {
-        match self.0 {
-            Kind::Snapshot(frozen) => match catch_panic(|| frozen.write()) {
-                Ok(state) => NodeInput::of(Incoming::JobDone(JobResult::SnapshotBuilt(state))),
+        self.run_erased(&mut continues)
+    }
+
+    fn run_erased(self, continues: &mut dyn FnMut() -> bool) -> NodeInput {
+        let store = &self.receipt.origin.store;
+        let input = self.receipt.during(|| match self.work {
+            JobWork::BuildSnapshot(frozen) => match catch_panic(|| frozen.write()) {
+                Ok(state) => Input::SnapshotBuilt(state),
                 Err(panic) => {
-                    let reason = format!("a panic while building a snapshot: {panic}");
-                    NodeInput::local(LocalInput::Store(StoreResult::SnapshotFailed { reason }))
+                    Input::SnapshotFailed { reason: format!("a panic while building a snapshot: {panic}") }
                 }
             },
-            Kind::Background(work) => {
-                let failed = work.failed();
-                NodeInput::of(Incoming::JobDone(catch_panic(|| work.run(&mut continues)).unwrap_or(failed)))
+            JobWork::SaveSnapshot(snapshot) => {
+                saved(store.perform(|| Ok(store.save_beside(&snapshot))).flatten())
             }
-        }
+            JobWork::Background(job) => job.run_or_fail(continues),
+        });
+        NodeInput::result(self.receipt, Some(input))
     }
 
     /// Returns whether the job has the state machine. There is at most one such job at a time.
@@ -54,17 +64,22 @@ impl NodeJob {
     /// These jobs are frequent and usually short, and callers wait for them, so keep one thread for them.
     #[must_use]
     pub fn uses_state_machine(&self) -> bool {
-        matches!(self.0, Kind::Background(Work::StateMachine(_)))
+        matches!(&self.work, JobWork::Background(job) if job.uses_state_machine())
     }
 
-    /// Translates a job of the node `own`, for a driver whose disk runs a [`Job`].
+    /// Returns what a simulator needs to choose the duration or the fault of the job.
     #[must_use]
     #[doc(hidden)]
-    pub fn into_released(self, own: NodeId) -> Job {
-        match self.0 {
-            Kind::Snapshot(frozen) => Job::Snapshot(frozen),
-            Kind::Background(work) => Job::Background(BackgroundJob::new(own, work)),
-        }
+    pub fn observe(&self) -> Option<&BackgroundJob> {
+        if let JobWork::Background(job) = &self.work { Some(job) } else { None }
+    }
+
+    /// Opens the job for a [`Disk`](crate::driver::Disk), which reports its result as an [`Input`].
+    ///
+    /// The returned input tells the node not to wait for another one.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn open(self) -> (JobWork, NodeInput) {
+        (self.work, NodeInput::result(self.receipt, None))
     }
 }
 

@@ -4,6 +4,7 @@ use core::ops::Deref;
 
 use super::drain::Duties;
 use super::input::NodeInput;
+use super::job::NodeJob;
 use super::output::NodeOutput;
 use super::store_task::{StoreOperation, StoreTask};
 use crate::application::state_machine::StateMachine;
@@ -11,7 +12,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::node::{Config, Durable, Node, Output, StartError};
+use crate::node::{Config, Durable, Node, Output, StartError, StartOptions};
 
 /// A cluster node that replicates the state machine `S`, without performing any IO.
 ///
@@ -78,12 +79,6 @@ pub struct NodeMachine<S> {
 }
 
 impl<S: StateMachine> NodeMachine<S> {
-    /// Returns the job that drops the state machine of an offloaded node, which is unusable afterwards.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
-        self.node.core_mut().release_state_machine()
-    }
-
     /// Starts a node from the state that its store has [recovered](crate::node::Storage::recover), at time `now`.
     ///
     /// The arguments are those of [`Node::start`]. The state machine runs in [jobs](crate::node::NodeJob), unless it
@@ -102,12 +97,63 @@ impl<S: StateMachine> NodeMachine<S> {
     where
         S: Send + 'static,
     {
-        let mut node = Node::start(config, seed, durable, state_machine, now)?;
+        NodeMachine::start_with(&StartOptions::default(), config, seed, durable, state_machine, now)
+    }
+
+    /// Starts a node like [`start`](NodeMachine::start), with further options.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the node can neither found a cluster nor ask a peer to join one.
+    pub fn start_with(
+        options: &StartOptions,
+        config: Config,
+        seed: Seed,
+        durable: Durable,
+        state_machine: S,
+        now: Instant,
+    ) -> Result<NodeMachine<S>, StartError>
+    where
+        S: Send + 'static,
+    {
+        let mut node = Node::start_with(options, config, seed, durable, state_machine, now)?;
         node.offload();
         Ok(NodeMachine::new(node))
     }
 
-    /// Wraps a node that has had no input yet. Use this for a state machine that is not `Send`.
+    /// Starts a node like [`start_with`](NodeMachine::start_with), for a state machine that cannot move to another thread.
+    ///
+    /// Pass the jobs that [use it](NodeJob::uses_state_machine) to [`run_local`](NodeMachine::run_local).
+    ///
+    /// # Errors
+    ///
+    /// The same as for `start_with`.
+    pub fn start_local(
+        options: &StartOptions,
+        config: Config,
+        seed: Seed,
+        durable: Durable,
+        state_machine: S,
+        now: Instant,
+    ) -> Result<NodeMachine<S>, StartError> {
+        let mut node = Node::start_with(options, config, seed, durable, state_machine, now)?;
+        node.offload_locally();
+        Ok(NodeMachine::new(node))
+    }
+
+    /// Runs a job like [`NodeJob::run_while`], with the state machine that [`start_local`](NodeMachine::start_local) has kept here.
+    ///
+    /// The node sends no heartbeat meanwhile, so end the job after a few milliseconds.
+    #[must_use]
+    pub fn run_local(&mut self, job: NodeJob, mut continues: impl FnMut() -> bool) -> NodeInput {
+        let is_local = job.uses_state_machine() && self.duties.has_issued(&job);
+        match is_local.then(|| self.node.core_mut().run_local(&mut continues)).flatten() {
+            Some(result) => NodeInput::result(job.receipt, Some(result)),
+            None => job.run_while(continues),
+        }
+    }
+
+    /// Wraps a node that has had no input yet.
     ///
     /// Unless the node is [offloaded](Node::offload), it calls its state machine inside `handle` and `poll`.
     #[must_use]
@@ -118,28 +164,26 @@ impl<S: StateMachine> NodeMachine<S> {
         NodeMachine { node, duties }
     }
 
-    /// Wraps a node whose transport dials the configured peers by itself, and has the policy already.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn connected(node: Node<S>) -> NodeMachine<S> {
-        let mut machine = NodeMachine::new(node).without_tidying();
-        machine.duties.undialed.clear();
-        machine.duties.policy = Some(machine.policy().0);
-        machine
-    }
-
-    /// Leaves the maintenance of the store to a disk that schedules it itself.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn without_tidying(mut self) -> NodeMachine<S> {
-        self.duties.tidying = None;
-        self
-    }
-
     /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.
     ///
     /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it.
     pub fn finish(mut self) -> StoreTask {
         self.duties.task(StoreOperation::Finish)
+    }
+
+    /// Like [`finish`](NodeMachine::finish), but also returns the job that drops the state machine, if the node is offloaded.
+    ///
+    /// Use this on a thread that must not block, because dropping a large state or closing a database takes time.
+    pub fn finish_in_background(mut self) -> (StoreTask, Option<NodeJob>) {
+        let work = self.node.core_mut().release_state_machine();
+        let job = work.map(|work| self.duties.background(self.node.core(), work));
+        (self.finish(), job)
+    }
+
+    /// Returns the configuration with which the node was started.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.node.core.cx.config
     }
 
     /// Returns the ID of the node.
@@ -148,23 +192,16 @@ impl<S: StateMachine> NodeMachine<S> {
         self.node.core.cx.config.id
     }
 
-    /// Like `poll`, but first shows `observe` the output that a flight recording has for it, if there is one.
-    #[doc(hidden)]
+    /// Like `poll`, but first shows `observe` the output as observers and flight recordings know it, if it has such a form.
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
         self.duties.poll(self.node.core_mut(), &mut observe)
     }
 
-    /// Returns the node, for a simulator that makes the calls of its state machine with [`Node::execute`].
+    /// Replaces the node by a copy from its image, for the checker of images. No job may have the state machine.
     #[doc(hidden)]
-    pub fn node_mut(&mut self) -> &mut Node<S> {
-        &mut self.node
-    }
-
-    /// Returns whether `handle_timeout` passes this time on to the node.
-    ///
-    /// A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
-    pub(crate) fn is_timeout_due(&self, now: Instant) -> bool {
-        self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.core.cx.now)
+    pub fn replace_node(&mut self, copy: Node<S>) {
+        self.node = copy;
+        self.node.offload_locally();
     }
 }
 
@@ -177,7 +214,8 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        if self.is_timeout_due(now) {
+        // A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
+        if self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.core.cx.now) {
             self.duties.fire_timers(self.node.core_mut(), now);
         }
     }

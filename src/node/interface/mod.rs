@@ -6,6 +6,8 @@
 //! | `drain` | Its implementation |
 //! | `input`, `output`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
 //! | `storage`, `memory` | The trait of the store that runs its tasks, and a store without a disk |
+//! | `store_guard` | The rule that the first error of a store is final, and its saver of snapshots |
+//! | `receipt`, `watchdog` | Following tasks and jobs, and reporting the mistakes of a driver |
 //! | `tidying` | The schedule of the store's maintenance |
 //! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
 //! | `inspect` | The read-only methods, which both have |
@@ -20,10 +22,13 @@ pub(super) mod memory;
 mod offload;
 pub(super) mod opaque;
 pub(super) mod output;
+mod receipt;
 mod released;
 pub(super) mod storage;
+pub(super) mod store_guard;
 pub(super) mod store_task;
 pub(super) mod tidying;
+mod watchdog;
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,8 @@
 //! Moves the calls of the state machine out of the steps of a node.
 
 use crate::application::state_machine::StateMachine;
+use crate::node::Node;
 use crate::node::executor::TaskKind;
-use crate::node::{Input, Node};
 
 impl<S: StateMachine> Node<S> {
     /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.
@@ -18,28 +18,40 @@ impl<S: StateMachine> Node<S> {
     {
         self.core.host.slot.allow_release();
         if !self.state_machine().runs_inline() {
-            self.defer_calls();
+            self.core_mut().defer_calls();
             self.core().host.authorizer();
             self.core.host.slot.allow_lending();
         }
     }
 
-    /// Like [`offload`](Node::offload), for a driver that carries out the tasks with [`execute`](Node::execute).
-    #[doc(hidden)]
-    pub fn defer_calls(&mut self) {
-        self.core_mut().defer_calls()
+    /// Like [`offload`](Node::offload), for a state machine that stays on the node's thread.
+    pub(super) fn offload_locally(&mut self) {
+        if !self.state_machine().runs_inline() {
+            self.core_mut().defer_calls();
+            self.core_mut().host.keep_local();
+        }
     }
 
-    /// Returns whether a task waits for [`execute`](Node::execute), and if so, whether it applies entries.
+    /// Returns whether a task has the state machine or waits for it, and if so, whether it applies entries.
     #[must_use]
     #[doc(hidden)]
     pub fn pending_task(&self) -> Option<bool> {
         self.core.state.executor.kind().map(|kind| matches!(kind, TaskKind::Apply))
     }
+}
+
+/// Unit tests choose the moment at which a task of the executor runs.
+#[cfg(test)]
+impl<S: StateMachine> Node<S> {
+    /// Like [`offload`](Node::offload), but only [`execute`](Node::execute) carries out the tasks.
+    pub(crate) fn defer_calls(&mut self) {
+        self.core_mut().defer_calls();
+    }
 
     /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
-    #[doc(hidden)]
-    pub fn execute(&mut self, mut continues: impl FnMut() -> bool) -> Option<Input> {
-        self.core_mut().execute(&mut continues)
+    pub(crate) fn execute(&mut self, mut continues: impl FnMut() -> bool) -> Option<crate::node::Input> {
+        self.core_mut().host.keep_local();
+        drop(self.core_mut().lend_state_machine());
+        self.core_mut().run_local(&mut continues)
     }
 }

@@ -18,8 +18,8 @@ pub struct Owner {
 
 /// The durable store of one node: its Raft state, snapshot and partition logs.
 ///
-/// All methods block, and are called one at a time, outside of the node's thread: by
-/// [`ThreadDisk`](crate::driver::ThreadDisk), or by [`StoreTask::run`](crate::node::StoreTask::run) in your own driver.
+/// All methods block, and are called one at a time, outside of the node's thread, by
+/// [`StoreTask::run`](crate::node::StoreTask::run).
 ///
 /// # Contract
 ///
@@ -171,7 +171,7 @@ pub trait Storage: Send {
 
     /// Returns a saver that stores snapshots on another thread, concurrently with writes.
     ///
-    /// If this returns a saver, [`ThreadDisk`](crate::driver::ThreadDisk) uses it instead of [`Storage::save`]. The default
+    /// Called once for each start of a node, which then saves its snapshots in jobs, without [`Storage::save`]. The default
     /// implementation returns `None`, so saving a snapshot delays writes.
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         None

@@ -1,36 +1,36 @@
 //! The operations that a driver runs on its store.
 
-use std::sync::{Arc, OnceLock};
-
-use super::input::{Content, NodeInput};
+use super::input::NodeInput;
+use super::receipt::Receipt;
 use super::storage::{Storage, StorageError};
-use crate::application::state_machine::catch_panic;
-use crate::base::id::ReadId;
-use crate::node::WriteBatch;
-use crate::node::protocol::{LocalInput, StoreResult};
+use crate::base::id::{ReadId, WriteId};
+use crate::base::time::Instant;
+use crate::node::{Input, WriteBatch, compat};
 use crate::partition::log::Read;
 use crate::partition::upkeep::Upkeep;
 use crate::raft::Snapshot;
 
-/// An operation of the store: a write, a read of records, a snapshot, a scrub, a repair, or its own maintenance.
+/// An operation of the store: a write, a read of records, a scrub, a repair, or its own maintenance.
 ///
-/// Run all tasks one at a time, in the order in which the node has returned them.
+/// Run all tasks one at a time, in the order in which the node has returned them. Only a [read](StoreTask::is_read) may wait.
 #[derive(Debug)]
 #[must_use = "the node waits for the result of each task"]
 pub struct StoreTask {
     pub(super) operation: StoreOperation,
-    pub(super) failure: Failure,
+    /// Number of earlier tasks, apart from reads.
+    pub(super) after: u64,
+    pub(super) receipt: Receipt,
 }
 
-/// The first final error of a store, which all tasks of its node share. Those that are queued by then must not use the store.
-pub(super) type Failure = Arc<OnceLock<StorageError>>;
-
-/// The content of a [`StoreTask`], for the drivers of this project, which schedule each kind separately.
+/// The content of a [`StoreTask`].
 #[derive(Debug)]
-#[doc(hidden)]
-pub enum StoreOperation {
+pub(crate) enum StoreOperation {
     Write(WriteBatch),
-    Read { id: ReadId, read: Read },
+    Read {
+        id: ReadId,
+        read: Read,
+    },
+    /// Only until the node knows that the store has a saver. It is a job from then on.
     Save(Snapshot),
     Upkeep(Upkeep),
     CheckRoom,
@@ -39,78 +39,96 @@ pub enum StoreOperation {
 }
 
 impl StoreTask {
+    /// Returns whether the task only reads, so that later tasks may overtake it.
+    ///
+    /// Consumers can cause dozens of reads at once. Alternate between these and the other tasks, so that no write waits for all of them.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self.operation, StoreOperation::Read { .. })
+    }
+
     /// Runs the task, which blocks, and returns the input to pass to the node.
     ///
     /// An error or a panic of the store becomes the result. After a panic, or an error in anything but a read or a snapshot, the
     /// node halts and later tasks leave the store alone.
     #[must_use]
-    pub fn run<S: Storage + ?Sized>(self, storage: &mut S) -> NodeInput {
-        self.run_guarded(&mut |operation| perform(operation, storage))
+    pub fn run<S: Storage + ?Sized>(mut self, storage: &mut S) -> NodeInput {
+        let mut findings = self.receipt.findings;
+        findings.is_out_of_order = !self.receipt.origin.begin_task(self.after, self.is_read());
+        let guard = &self.receipt.origin.store;
+        let result = self.receipt.during(|| {
+            if matches!(self.operation, StoreOperation::Finish) {
+                guard.finish(storage);
+                return Ok(None);
+            }
+            guard.perform(|| {
+                findings.has_saver = guard.detach_saver(storage);
+                self.perform(storage, findings.has_saver, &mut findings.is_tidy)
+            })
+        });
+        let input = result.unwrap_or_else(|error| {
+            let id = if let StoreOperation::Write(batch) = &self.operation {
+                batch.id
+            } else {
+                WriteId::default()
+            };
+            Some(Input::WriteFailed { id, reason: error.to_string() })
+        });
+        self.receipt.findings = findings;
+        NodeInput::result(self.receipt, input)
     }
 
-    fn run_guarded(self, perform: Perform<'_>) -> NodeInput {
-        guard(&self.failure, &self.operation, perform).unwrap_or_else(|error| {
-            let reason = error.to_string();
-            NodeInput::local(LocalInput::Store(if let StoreOperation::Write(batch) = &self.operation {
-                StoreResult::WriteFailed { id: batch.id, reason }
-            } else {
-                StoreResult::Failed { reason }
-            }))
+    /// Calls the store. An error that is not final becomes the input.
+    fn perform<S: Storage + ?Sized>(
+        &self,
+        storage: &mut S,
+        has_saver: bool,
+        is_tidy: &mut Option<bool>,
+    ) -> Result<Option<Input>, StorageError> {
+        let origin = &self.receipt.origin;
+        Ok(match &self.operation {
+            StoreOperation::Write(batch) => {
+                storage.write(batch)?;
+                *is_tidy = Some(false);
+                Some(Input::Written(batch.id))
+            }
+            StoreOperation::Read { id, read } => Some(match storage.read(read) {
+                Ok(batches) => Input::Read { id: *id, batches },
+                Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
+            }),
+            StoreOperation::Save(snapshot) if has_saver => Some(saved(origin.store.save_beside(snapshot))),
+            StoreOperation::Save(snapshot) => Some(saved(storage.save(snapshot))),
+            StoreOperation::Upkeep(task) => {
+                let result = storage.upkeep(task)?;
+                *is_tidy = Some(false);
+                Some(Input::upkeep_done(origin.node, result))
+            }
+            StoreOperation::CheckRoom => {
+                storage.regains_room().then(|| compat::input::room_is_back(origin.node, Instant::ORIGIN))
+            }
+            StoreOperation::Tidy => {
+                *is_tidy = Some(!storage.tidy()?);
+                None
+            }
+            StoreOperation::Finish => None,
         })
     }
 
-    /// Opens the task. The driver reports its result with [`NodeInput::of_released`].
-    #[must_use]
-    #[doc(hidden)]
-    pub fn into_operation(self) -> StoreOperation {
-        self.operation
+    /// Opens the task for a [`Disk`](crate::driver::Disk), which reports a result as an [`Input`] and does its own maintenance.
+    ///
+    /// The returned input tells the node not to wait for another one.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn open(mut self) -> (StoreOperation, NodeInput) {
+        self.receipt.findings.is_tidy = Some(true);
+        (self.operation, NodeInput::result(self.receipt, None))
     }
 }
 
-type Perform<'a> = &'a mut dyn FnMut(&StoreOperation) -> Result<NodeInput, StorageError>;
-
-/// Performs an operation, unless the store has failed before. An error or a panic is final.
-fn guard(
-    failure: &Failure,
-    operation: &StoreOperation,
-    perform: Perform<'_>,
-) -> Result<NodeInput, StorageError> {
-    if let Some(error) = failure.get() {
-        return Err(error.clone());
+/// Returns the input for the result of a save. The node decides whether an error is final, because the disk may have been full at
+/// startup.
+pub(super) fn saved(result: Result<(), StorageError>) -> Input {
+    match result {
+        Ok(()) => Input::SnapshotSaved,
+        Err(error) => Input::SnapshotFailed { reason: error.to_string() },
     }
-    let result = catch_panic(|| perform(operation)).unwrap_or_else(|panic| {
-        Err(StorageError::Failed { place: "the store".to_owned(), reason: format!("it panicked: {panic}") })
-    });
-    result.map_err(|error| failure.get_or_init(|| error).clone())
-}
-
-/// Calls the store. An error that is not final becomes the input.
-fn perform<S: Storage + ?Sized>(
-    operation: &StoreOperation,
-    storage: &mut S,
-) -> Result<NodeInput, StorageError> {
-    let result = match operation {
-        StoreOperation::Write(batch) => {
-            storage.write(batch)?;
-            StoreResult::Written(batch.id)
-        }
-        StoreOperation::Read { id, read } => match storage.read(read) {
-            Ok(batches) => StoreResult::Read { reader: (*id).into(), batches },
-            Err(error) => StoreResult::ReadFailed { reader: (*id).into(), reason: error.to_string() },
-        },
-        // The node decides whether this error is final, because the disk may have been full at startup.
-        StoreOperation::Save(snapshot) => match storage.save(snapshot) {
-            Ok(()) => StoreResult::SnapshotSaved,
-            Err(error) => StoreResult::SnapshotFailed { reason: error.to_string() },
-        },
-        StoreOperation::Upkeep(task) => StoreResult::Upkeep(storage.upkeep(task)?),
-        StoreOperation::CheckRoom if storage.regains_room() => StoreResult::RoomIsBack,
-        StoreOperation::CheckRoom => return Ok(NodeInput(Content::NoResult)),
-        StoreOperation::Tidy => return Ok(NodeInput(Content::Tidied { has_more: storage.tidy()? })),
-        StoreOperation::Finish => {
-            storage.finish()?;
-            return Ok(NodeInput(Content::NoResult));
-        }
-    };
-    Ok(NodeInput::local(LocalInput::Store(result)))
 }

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -11,14 +13,17 @@ use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::id::RequestId;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, WallSeconds};
 use crate::cluster_state::session::Proposal;
-use crate::node::interface::job::Kind;
+use crate::node::interface::job::JobWork;
+use crate::node::interface::receipt::WorkKind;
+use crate::node::interface::watchdog::Watchdog;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::tests::cluster::{id, name};
 use crate::node::{
-    Caller, Config, Durable, Halt, MemoryStorage, NodeInput, NodeMachine, NodeOutput, OpaqueMessage,
-    OpaqueRequest, Partitioning, Rejection, Reply, Request, Storage, StorageError, WriteBatch,
+    Caller, Config, Durable, Event, Halt, LinkState, MemoryStorage, NodeInput, NodeJob, NodeMachine,
+    NodeOutput, OpaqueMessage, OpaqueRequest, Partitioning, Rejection, Reply, Request, SnapshotSaver,
+    StartOptions, Storage, StorageError, StoreTask, WriteBatch,
 };
 use crate::partition::log::{Read, Room};
 use crate::partition::replica::io::Batch;
@@ -43,6 +48,19 @@ struct Store {
     panics: bool,
     writes: usize,
     is_finished: bool,
+    saves: usize,
+    /// Receives the snapshots of a detached saver, if the store offers one.
+    saver: Option<Saver>,
+}
+
+#[derive(Clone, Default)]
+struct Saver(Arc<Mutex<Vec<Snapshot>>>);
+
+impl SnapshotSaver for Saver {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.0.lock().unwrap().push(snapshot.clone());
+        Ok(())
+    }
 }
 
 impl Storage for Store {
@@ -63,7 +81,12 @@ impl Storage for Store {
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.saves += 1;
         if self.is_full { Err(broken()) } else { self.memory.save(snapshot) }
+    }
+
+    fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
+        Some(Box::new(self.saver.clone()?))
     }
 
     fn upkeep(&mut self, _task: &Upkeep) -> Result<UpkeepResult, StorageError> {
@@ -106,6 +129,7 @@ struct Driven<S> {
     now: Instant,
     /// Whether the jobs of the state machine are left undone.
     is_stuck: bool,
+    has_wall_clock: bool,
     outputs: Vec<NodeOutput>,
 }
 
@@ -113,9 +137,7 @@ impl<S: StateMachine + Default + Send + 'static> Driven<S> {
     fn start(config: Config, mut store: Store) -> Driven<S> {
         let durable = store.recover().unwrap();
         let node = NodeMachine::start(config, Seed::new(1), durable, S::default(), Instant::ORIGIN).unwrap();
-        let mut driven = Driven { node, store, now: Instant::ORIGIN, is_stuck: false, outputs: Vec::new() };
-        driven.drain();
-        driven
+        Driven::new(node, store)
     }
 
     fn leading() -> Driven<S> {
@@ -125,13 +147,28 @@ impl<S: StateMachine + Default + Send + 'static> Driven<S> {
         driven.outputs.clear();
         driven
     }
+}
+
+impl<S: StateMachine> Driven<S> {
+    fn new(node: NodeMachine<S>, store: Store) -> Driven<S> {
+        let outputs = Vec::new();
+        let mut driven =
+            Driven { node, store, now: Instant::ORIGIN, is_stuck: false, has_wall_clock: false, outputs };
+        driven.drain();
+        driven
+    }
 
     fn drain(&mut self) {
         let mut results = VecDeque::new();
         loop {
             match self.node.poll() {
                 Some(NodeOutput::Store(task)) => results.push_back(task.run(&mut self.store)),
-                Some(NodeOutput::Job(job)) if !self.is_stuck => results.push_back(job.run()),
+                Some(NodeOutput::Job(job)) if !self.is_stuck => {
+                    results.push_back(self.node.run_local(job, || true))
+                }
+                Some(NodeOutput::ReadWallClock) if self.has_wall_clock => {
+                    results.push_back(NodeInput::wall_clock(WallSeconds::from_unix(1_800_000_000)));
+                }
                 Some(NodeOutput::Settled) => {}
                 Some(other) => self.outputs.push(other),
                 None => match results.pop_front() {
@@ -169,6 +206,28 @@ impl<S: StateMachine + Default + Send + 'static> Driven<S> {
 
     fn count(&self, is_counted: impl Fn(&NodeOutput) -> bool) -> usize {
         self.outputs.iter().filter(|output| is_counted(output)).count()
+    }
+
+    /// Returns the numbers of the duties that the node has reported as violated.
+    fn violations(&self) -> Vec<u8> {
+        let duty = |output: &NodeOutput| {
+            let NodeOutput::Event(Event::DutyViolated { duty, reason }) = output else { return None };
+            assert!(reason.contains(&format!("duty {duty} ")), "{reason}");
+            Some(*duty)
+        };
+        self.outputs.iter().filter_map(duty).collect()
+    }
+
+    /// Makes the node return a step of maintenance, and a write behind it.
+    fn two_tasks(&mut self) -> Vec<StoreTask> {
+        self.input(NodeInput::request(RequestId::new(1), Caller::Client, put().into()));
+        self.now = self.now + SECOND / 10;
+        self.node.handle_timeout(self.now);
+        self.node.handle(self.now, NodeInput::request(RequestId::new(2), Caller::Client, put().into()));
+        let task = |output| if let NodeOutput::Store(task) = output { Some(task) } else { None };
+        let tasks = Vec::from_iter(core::iter::from_fn(|| self.node.poll()).filter_map(task));
+        assert_eq!(tasks.len(), 2);
+        tasks
     }
 
     fn stops(&self) -> Vec<&Result<(), Halt>> {
@@ -278,19 +337,9 @@ fn store_is_tidied_only_while_it_is_idle_and_until_it_is_done() {
 #[test]
 fn failed_maintenance_halts_the_node_and_no_queued_task_uses_the_store() {
     let mut driven = Driven::<KeyValue>::leading();
-    driven.input(NodeInput::request(RequestId::new(1), Caller::Client, put().into()));
+    let tasks = driven.two_tasks();
     driven.store.fails_to_tidy = true;
-    let (now, writes) = (driven.now + SECOND / 10, driven.store.writes);
-    let mut tasks = Vec::new();
-    driven.node.handle_timeout(now);
-    driven.node.handle(now, NodeInput::request(RequestId::new(2), Caller::Client, put().into()));
-    while let Some(output) = driven.node.poll() {
-        if let NodeOutput::Store(task) = output {
-            tasks.push(task);
-        }
-    }
-    assert_eq!(tasks.len(), 2, "maintenance, and a write behind it");
-    driven.now = now;
+    let writes = driven.store.writes;
     for result in tasks.into_iter().map(|task| task.run(&mut driven.store)).collect::<Vec<_>>() {
         driven.input(result);
     }
@@ -364,7 +413,8 @@ fn request_with_a_reserved_id_is_forbidden() {
 
 #[test]
 fn panic_of_a_snapshot_job_is_its_result() {
-    let job = super::job::NodeJob(Kind::Snapshot(Frozen::new(|| -> Bytes { panic!("out of bounds") })));
+    let work = JobWork::BuildSnapshot(Frozen::new(|| -> Bytes { panic!("out of bounds") }));
+    let job = NodeJob { work, receipt: Watchdog::new(id(1), BTreeSet::new()).issue(WorkKind::Job) };
     let result = format!("{:?}", job.run());
     assert!(result.contains("SnapshotFailed") && result.contains("out of bounds"), "{result}");
 }
@@ -394,4 +444,151 @@ fn node_whose_timers_are_always_late_still_bootstraps() {
         driven.pass(Duration::ZERO);
     }
     assert!(driven.node.standing().is_some());
+}
+
+#[test]
+fn snapshot_is_saved_in_a_job_if_the_store_has_a_saver() {
+    for saver in [None, Some(Saver::default())] {
+        let mut config = alone();
+        config.limits.snapshot_entries = 5;
+        let mut driven =
+            Driven::<KeyValue>::start(config, Store { saver: saver.clone(), ..Store::default() });
+        driven.pass(5 * SECOND);
+        for id in 1..=20 {
+            driven.ask(id, Caller::Client, put());
+        }
+        let beside = saver.as_ref().map_or(0, |saver| saver.0.lock().unwrap().len());
+        assert_eq!((beside > 0, driven.store.saves > 0), (saver.is_some(), saver.is_none()));
+        assert!(driven.store.recover().unwrap().snapshot.unwrap().at.index.value() > 10);
+    }
+}
+
+/// A state machine that is not `Send`. It counts its commands.
+struct Local(Rc<core::cell::Cell<u64>>);
+
+impl StateMachine for Local {
+    fn apply(&mut self, _index: crate::base::id::LogIndex, _command: &[u8]) -> Bytes {
+        self.0.set(self.0.get() + 1);
+        Bytes::new()
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn restore(&mut self, _state: &[u8]) -> Result<(), crate::application::state_machine::RestoreError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn local_state_machine_is_called_once_for_each_command_wherever_its_job_runs() {
+    let count = Rc::default();
+    let (options, machine) = (StartOptions::default(), Local(Rc::clone(&count)));
+    let node = NodeMachine::start_local(
+        &options,
+        alone(),
+        Seed::new(1),
+        Durable::default(),
+        machine,
+        Instant::ORIGIN,
+    );
+    let mut driven = Driven::new(node.unwrap(), Store::default());
+    driven.pass(5 * SECOND);
+    assert!(matches!(driven.ask(1, Caller::Client, put()), Some(Reply::Done { .. })));
+    driven.is_stuck = true;
+    assert_eq!((driven.ask(2, Caller::Client, put()), count.get()), (None, 1));
+    let Some(NodeOutput::Job(job)) = driven.outputs.pop() else { panic!("the command has no job") };
+    driven.is_stuck = false;
+    driven.input(job.run());
+    assert_eq!(count.get(), 2);
+}
+
+#[test]
+fn correct_driver_violates_no_duty() {
+    let mut driven = Driven::<Typed<Offloaded>>::leading();
+    driven.has_wall_clock = true;
+    let command = || Request::Propose(Proposal::Command(Typed::<Offloaded>::command(&())));
+    for _ in 0..3 {
+        assert!(driven.ask(1, Caller::Client, command()).is_some());
+        driven.pass(60 * SECOND);
+    }
+    assert!(driven.violations().is_empty());
+}
+
+#[test]
+fn task_out_of_order_is_reported() {
+    let mut driven = Driven::<KeyValue>::leading();
+    for task in driven.two_tasks().into_iter().rev() {
+        let result = task.run(&mut driven.store);
+        driven.input(result);
+    }
+    driven.pass(SECOND);
+    assert_eq!(driven.violations(), [8]);
+}
+
+#[test]
+fn work_without_a_result_is_reported_once_after_half_a_minute() {
+    let forgets: [fn(&mut Driven<Typed<Offloaded>>); 3] = [
+        |driven| drop(driven.two_tasks()),
+        |driven| {
+            driven.is_stuck = true;
+            driven.ask(
+                1,
+                Caller::Client,
+                Request::Propose(Proposal::Command(Typed::<Offloaded>::command(&()))),
+            );
+        },
+        |driven| driven.has_wall_clock = false,
+    ];
+    for forget in forgets {
+        let mut driven = Driven::leading();
+        driven.has_wall_clock = true;
+        driven.pass(10 * SECOND);
+        forget(&mut driven);
+        driven.pass(30 * SECOND);
+        assert!(driven.violations().is_empty());
+        driven.pass(10 * SECOND);
+        assert_eq!(driven.violations(), [9]);
+        driven.pass(60 * SECOND);
+        assert_eq!(driven.violations(), [9]);
+    }
+}
+
+#[test]
+fn slow_work_is_no_violation() {
+    let mut watchdog = Watchdog::new(id(1), BTreeSet::new());
+    let (running, _queued) = (watchdog.issue(WorkKind::Job), watchdog.issue(WorkKind::Job));
+    running.during(|| {
+        for _ in 0..10 {
+            watchdog.note_reading();
+            watchdog.note_wall_clock();
+        }
+    });
+    assert_eq!(watchdog.poll(), None);
+}
+
+#[test]
+fn result_of_an_earlier_start_is_reported_and_dropped() {
+    let mut earlier = Driven::<KeyValue>::leading();
+    let results = Vec::from_iter(earlier.two_tasks().into_iter().map(|task| task.run(&mut earlier.store)));
+    let mut driven = Driven::<KeyValue>::start(alone(), earlier.store);
+    for result in results {
+        driven.input(result);
+    }
+    driven.pass(5 * SECOND);
+    assert_eq!((driven.violations(), driven.node.has_committed_in_its_term()), (vec![9], true));
+}
+
+#[test]
+fn link_that_was_not_dialed_and_repeated_request_id_are_reported() {
+    let mut driven = Driven::<KeyValue>::leading();
+    driven.input(NodeInput::link(name(7), LinkState::Up { node: id(7) }));
+    driven.node.handle(driven.now, NodeInput::request(RequestId::new(1), Caller::Client, put().into()));
+    driven.input(NodeInput::request(RequestId::new(1), Caller::Client, put().into()));
+    assert_eq!(driven.violations(), [4, 6]);
 }

@@ -25,13 +25,11 @@ impl Tidying {
         self.running += 1;
     }
 
-    pub(super) fn note_ended(&mut self, now: Instant) {
-        self.running = self.running.saturating_sub(1);
+    /// Notes the end of a task, which may have found out whether the store is tidy.
+    pub(super) fn note_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
+        self.running -= 1;
         self.idle_since = now;
-    }
-
-    pub(super) fn set_tidy(&mut self, is_tidy: bool) {
-        self.is_tidy = is_tidy;
+        self.is_tidy = is_tidy.unwrap_or(self.is_tidy);
     }
 
     /// Returns the time of the next step.

@@ -95,10 +95,6 @@ pub(crate) enum StoreResult {
         reason: String,
     },
     Upkeep(UpkeepResult),
-    /// The store has failed outside of a batch, and takes no further one.
-    Failed {
-        reason: String,
-    },
     /// The disk, which was full, has room again.
     RoomIsBack,
 }

@@ -7,13 +7,12 @@ use bytes::Bytes;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
-use crate::node::compat;
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{ReadOnlyCall, TaskKind};
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{Core, Input, Rejection};
+use crate::node::{Core, Input, Rejection, compat};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.
@@ -23,10 +22,8 @@ const ENTRY_BYTES_MAX: usize = 256 * 1024;
 
 impl Core<'_> {
     /// Returns the job that drops the state machine, if the node is offloaded. The node is unusable afterwards.
-    #[cfg(feature = "driver-core")]
-    pub(in crate::node) fn release_state_machine(&mut self) -> Option<crate::node::BackgroundJob> {
-        let work = self.host.release(core::mem::take(&mut self.cx.jobs))?;
-        Some(crate::node::BackgroundJob::new(self.cx.config.id, work))
+    pub(in crate::node) fn release_state_machine(&mut self) -> Option<Work> {
+        self.host.release(core::mem::take(&mut self.cx.jobs))
     }
 
     pub(in crate::node) fn defer_calls(&mut self) {
@@ -37,10 +34,9 @@ impl Core<'_> {
         }
     }
 
-    /// Carries out the pending task on this thread.
-    pub(in crate::node) fn execute(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<Input> {
-        let task = self.task()?;
-        let count = self.host.run(task, continues);
+    /// Carries out the task of a local state machine, once its job has been handed out.
+    pub(in crate::node) fn run_local(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<Input> {
+        let count = self.host.run_local(continues)?;
         Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
     }
 

@@ -1,7 +1,6 @@
 //! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
 
 use crate::application::state_machine::DatabaseReader;
-use crate::base::id::WriteId;
 use crate::node::backup::data::ExportResult;
 use crate::node::protocol::job::JobResult;
 use crate::node::protocol::{LocalInput, Reader, StoreResult};
@@ -63,7 +62,6 @@ impl Core<'_> {
                     self.request_snapshot();
                 }
             }
-            StoreResult::Failed { reason } => self.halt(Halt::WriteFailed { id: WriteId::default(), reason }),
             StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
         }
     }

@@ -59,7 +59,7 @@ impl Core<'_> {
         if let StoreResult::Written(id) = result {
             self.cx.gate.written(*id);
             self.flush();
-        } else if matches!(result, StoreResult::WriteFailed { .. } | StoreResult::Failed { .. }) {
+        } else if matches!(result, StoreResult::WriteFailed { .. }) {
             self.cx.gate.give_up_last();
         }
         self.report_halt();

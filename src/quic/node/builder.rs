@@ -127,12 +127,8 @@ impl From<NodeBuilder> for NodeSettings {
             credentials,
             connections: limits,
             recorder,
-            scrub_rate: None,
-            priority: 0,
-            founding: crate::formation::Founding::Unrestricted,
-            first_election: None,
+            options: crate::node::StartOptions::default(),
             shared: None,
-            expected_lineage: None,
             lineage_to: None,
         }
     }

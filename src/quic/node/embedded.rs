@@ -13,7 +13,7 @@ use crate::base::time::{Instant, WallSeconds};
 use crate::driver::observed::{Observed, ObservedNode};
 use crate::driver::recorder::Recorder;
 use crate::driver::{Clock, Meter, Observer, Watcher};
-use crate::node::{Durable, Node, StartError};
+use crate::node::{Durable, NodeMachine, StartError};
 
 /// A pair of a state machine and an observer.
 pub(crate) trait Embedded: Send {
@@ -59,17 +59,14 @@ where
         now: Instant,
     ) -> Result<Started, StartError> {
         let (state_machine, observer) = *self;
-        let mut node =
-            Node::start_with(settings.founding, settings.config.clone(), seed, durable, state_machine, now)?;
-        node.offload();
-        if let Some(lineage) = settings.expected_lineage {
-            node.expect_lineage(lineage);
-        }
-        node.set_priority(settings.priority);
-        node.set_first_election(settings.first_election);
-        if let Some(rate) = settings.scrub_rate {
-            node.set_scrub_rate(rate);
-        }
+        let node = NodeMachine::start_with(
+            &settings.options,
+            settings.config.clone(),
+            seed,
+            durable,
+            state_machine,
+            now,
+        )?;
         Ok(Box::new(|Observers { recorder, expiry, watcher, of_owner }| {
             Box::new(Observed::new(node, ((recorder, expiry), (watcher, (observer, of_owner)))))
         }))

@@ -18,9 +18,10 @@ use super::settings::NodeSettings;
 use crate::base::id::{NodeId, PeerName};
 use crate::driver::event_loop::EventLoop;
 use crate::driver::recorder::{self, Recorder};
+use crate::driver::workers::{ThreadWorkers, Workers};
 use crate::driver::{
-    Clock, Disk, DriverError, Handle, Owner, SegmentStorage, StartReport, Storage, StorageError,
-    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
+    Clock, DriverError, Handle, Owner, SegmentStorage, StartReport, Storage, StorageError, SystemFolder,
+    TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
 };
 use crate::flight::Key;
 use crate::node::{Caller, Durable, StartError};
@@ -181,14 +182,14 @@ impl NodeSettings {
         tether: OwnerLink,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
-        self.launch(parts, ThreadDisk::start_boxed, Box::new(tokio::spawn), tether, embedded)
+        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), tether, embedded)
     }
 
-    /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
-    pub(super) fn launch<St, D: Disk + Send + 'static>(
+    /// Starts the node. `start_workers` puts its store to work, and `spawn` runs its driver.
+    pub(super) fn launch<St, W: Workers + Send + 'static>(
         self,
         parts: Parts<St, BoxedClock>,
-        start_disk: fn(St) -> io::Result<D>,
+        start_workers: fn(St) -> io::Result<W>,
         spawn: Box<dyn FnOnce(DriverTask) -> DriverHandle + '_>,
         mut tether: OwnerLink,
         embedded: Box<dyn Embedded>,
@@ -223,12 +224,13 @@ impl NodeSettings {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;
         }
-        let disk = start_disk(storage).map_err(|error| system("cannot start the storage thread", error))?;
+        let workers =
+            start_workers(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let expiry = ExpiryGauge::new(renewal.clone(), clock.now());
         let node = with_observers(Observers { recorder, expiry, watcher, of_owner: tether.observers.take() });
-        let mut driver = EventLoop::new(node, clock, transport, disk, receiver);
+        let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
         tracing::info!(address = %config.address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run = async move { driver.run_until(tether.ends()).await };

@@ -9,7 +9,6 @@
 //! `RaftConfig`, `NodeBuilder` and the settings of a file have only public fields, so they cannot grow. A new setting goes here,
 //! and each constructor that offers it fills it in. Nothing after this point reads a file or sends a request to configure a node.
 
-use core::time::Duration;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,8 +17,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::driver::recorder;
-use crate::formation::Founding;
-use crate::node::{Config, Lineage};
+use crate::node::{Config, Lineage, StartOptions};
 use crate::quic::join::SharedSettings;
 use crate::quic::{ConnectionLimits, Credentials, Environment};
 
@@ -37,16 +35,9 @@ pub(crate) struct NodeSettings {
     pub(crate) recorder: Option<recorder::Settings>,
     /// Size of the store's cache of batch positions.
     pub(crate) index_bytes: usize,
-    /// Limit of the scrub in bytes per second, if it is not the default.
-    pub(crate) scrub_rate: Option<u64>,
-    pub(crate) priority: u8,
-    pub(crate) founding: Founding,
-    /// Election timeout after the bootstrap, if it is shorter than the others.
-    pub(crate) first_election: Option<Duration>,
+    pub(crate) options: StartOptions,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
-    /// Lineage of the only cluster that the node may join.
-    pub(crate) expected_lineage: Option<Lineage>,
     /// Receives the lineage of the cluster as soon as it is durable.
     pub(crate) lineage_to: Option<oneshot::Sender<Lineage>>,
 }

@@ -20,6 +20,7 @@ use super::reachability;
 use super::settings::NodeSettings;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
+use crate::driver::disk::DiskWorkers;
 use crate::driver::{Clock, Disk, Meter, Observer, is_clock_paused};
 use crate::quic::client::DEFAULT_TIMEOUT;
 use crate::quic::join::{SharedSettings, reception};
@@ -206,7 +207,14 @@ impl RaftNode {
         };
         let embedded = Box::new((state_machine, observer));
         let start = |settings: NodeSettings, tether| {
-            settings.launch(parts.erase(|disk| disk), Ok, Box::new(spawn), tether, embedded)
+            let node = settings.config.id;
+            settings.launch(
+                parts.erase(|disk| DiskWorkers::new(disk, node)),
+                Ok,
+                Box::new(spawn),
+                tether,
+                embedded,
+            )
         };
         RaftNode::assemble(settings, OperatorSource::Given(Box::new(operator)), None, Box::new(start))
     }

@@ -95,7 +95,7 @@ impl Shape {
     /// Draws the optional features of the nodes, and the programs that use them.
     pub(super) fn draw_features(&mut self, stream: &mut Stream, kind: Kind, world: WorldKind) {
         let is_pure = world == WorldKind::Pure;
-        self.uses_node_machine = is_pure && stream.chance(3, 4);
+        self.has_custom_driver = is_pure && stream.chance(3, 4);
         self.lease_reads = stream.chance(2, 5) && !self.has_defaults;
         self.without_gossip_seeds = stream.chance(1, 4);
         self.gossips_at_wildcard = is_pure && stream.chance(1, 8);

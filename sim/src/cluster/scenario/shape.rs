@@ -146,9 +146,9 @@ pub struct Shape {
     /// Whether the flight recorders are on. Their recordings are replayed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_flights: bool,
-    /// Whether the pure world drives its nodes through `NodeMachine`, or else through the methods of `Node`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub uses_node_machine: bool,
+    /// Whether the pure world takes the liberties of a custom driver, or else passes its inputs as the QUIC transport does.
+    #[serde(default, rename = "uses_node_machine", skip_serializing_if = "is_default")]
+    pub has_custom_driver: bool,
     /// Whether a program sends requests that are invalid or not permitted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blunders: bool,
@@ -532,7 +532,7 @@ impl Shape {
         Shape {
             nodes: 5,
             program: Program::Map,
-            uses_node_machine: true,
+            has_custom_driver: true,
             clients: 1,
             election_min: 150,
             election_max: 300,

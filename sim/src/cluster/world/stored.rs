@@ -11,9 +11,7 @@ use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
-use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
-use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 
 use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
@@ -61,13 +59,9 @@ pub(super) enum InterruptedWrite {
 pub(super) struct StoredDisk {
     pub(super) medium: Box<dyn Medium>,
     store: Option<Box<dyn Storage>>,
-    in_flight: Option<Result<(), StorageError>>,
-    /// A batch that the disk has not begun to write.
-    late: Option<WriteBatch>,
+    is_writing: bool,
     /// Whether a damaged store was set aside. A folder records this itself.
     is_set_aside: bool,
-    /// First error of a write or of maintenance in this process. No write follows it.
-    failure: Option<StorageError>,
     pub(super) listing: Listing,
 }
 
@@ -76,10 +70,8 @@ impl StoredDisk {
         StoredDisk {
             medium: Box::new(medium),
             store: None,
-            in_flight: None,
-            late: None,
+            is_writing: false,
             is_set_aside: false,
-            failure: None,
             listing: Listing::default(),
         }
     }
@@ -92,24 +84,7 @@ impl StoredDisk {
         result
     }
 
-    /// Writes the batch that is late.
-    fn catch_up(&mut self) {
-        if let Some(batch) = self.late.take() {
-            self.listing.begin(&batch);
-            self.in_flight = Some(self.change(|store| store.write(&batch)));
-        }
-    }
-
-    /// Changes the store, unless an earlier change has failed.
-    fn change<T>(
-        &mut self,
-        change: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError>,
-    ) -> Result<T, StorageError> {
-        let result = self.failure.clone().map_or_else(|| change(self.store()), Err);
-        result.inspect_err(|error| self.failure = Some(error.clone()))
-    }
-
-    fn store(&mut self) -> &mut dyn Storage {
+    pub(super) fn store(&mut self) -> &mut dyn Storage {
         self.store.as_deref_mut().expect("a running process has opened its store")
     }
 
@@ -140,7 +115,6 @@ impl StoredDisk {
         }
         self.listing.opened(&durable);
         self.store = Some(store);
-        self.failure = None;
         Ok(durable)
     }
 
@@ -152,52 +126,26 @@ impl StoredDisk {
         Ok(())
     }
 
-    /// Starts to write a batch. If the disk `is_late`, it begins only when the result is due, so that a snapshot that is saved
-    /// meanwhile comes first.
-    pub(super) fn submit(&mut self, batch: WriteBatch, is_late: bool) {
-        self.late = Some(batch);
-        if !is_late {
-            self.catch_up();
-        }
+    /// Writes a batch, which a crash can tear until the disk [settles](StoredDisk::settle).
+    pub(super) fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.listing.begin(batch);
+        self.is_writing = true;
+        self.store().write(batch)
     }
 
-    pub(super) fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        self.catch_up();
-        self.store().read(read)
-    }
-
-    pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.store().save(snapshot)?;
-        self.listing.snapshots.begin_save(snapshot.at);
-        Ok(())
-    }
-
-    pub(super) fn complete(&mut self) -> Result<(), StorageError> {
-        self.catch_up();
+    pub(super) fn settle(&mut self) {
         self.medium.settle();
-        self.in_flight.take().unwrap_or(Ok(()))
-    }
-
-    pub(super) fn tidy(&mut self) -> bool {
-        self.change(|store| store.tidy()).unwrap_or(false)
-    }
-
-    pub(super) fn regains_room(&mut self) -> bool {
-        self.catch_up();
-        self.failure.is_none() && self.store().regains_room()
-    }
-
-    pub(super) fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
-        // A fault that hits once is meant for a write of the node.
-        if (DiskFaults { drops_pages: false, ..self.medium.disk_faults() }) != DiskFaults::default() {
-            return UpkeepResult::Declined;
-        }
-        self.catch_up();
-        self.change(|store| store.upkeep(task)).unwrap_or(UpkeepResult::Declined)
+        self.is_writing = false;
     }
 
     /// Completes a task of a store that has decayed, and looks whether it is sound again.
-    pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+    pub(super) fn end_upkeep(
+        &mut self,
+        owner: &Owner,
+        task: &Upkeep,
+        result: &UpkeepResult,
+        has_failed: bool,
+    ) {
         let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
         folder.settle();
         if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
@@ -205,17 +153,11 @@ impl StoredDisk {
                 self.listing.repaired((*partition, batch.first));
             }
         }
-        if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && self.failure.is_none() {
+        if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && !has_failed {
             let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
             if let Ok(found) = verified.and_then(|mut store| store.recover()) {
                 self.listing.verified(&found);
             }
-        }
-    }
-
-    pub(super) fn close(&mut self) {
-        if self.store.is_some() && self.complete().is_ok() && self.change(|store| store.finish()).is_ok() {
-            self.medium.settle();
         }
     }
 
@@ -226,14 +168,16 @@ impl StoredDisk {
         (partition, from): (PartitionId, Offset),
         is_hole: bool,
     ) -> Option<Decay> {
-        let batches = self.read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
+        let batches = self.store().read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
         Decay::aim(self.medium.folder()?, &self.listing, owner, partition, batches.first()?, is_hole)
     }
 
     pub(super) fn decay(&mut self, decay: Decay) {
         for &(partition, from) in &decay.lost {
-            let batches =
-                self.read(&Read { partition, from, until: from.next(), bytes: 0 }).unwrap_or_default();
+            let batches = self
+                .store()
+                .read(&Read { partition, from, until: from.next(), bytes: 0 })
+                .unwrap_or_default();
             self.listing.originals.extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
         }
         if let Some(folder) = self.medium.folder() {
@@ -241,15 +185,8 @@ impl StoredDisk {
         }
     }
 
-    pub(super) fn is_busy(&self) -> bool {
-        self.in_flight.is_some() || self.late.is_some()
-    }
-
     pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
-        if self.store.is_some() {
-            self.catch_up();
-        }
-        let was_busy = self.in_flight.take().is_some();
+        let was_busy = core::mem::take(&mut self.is_writing);
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
         let lost = self.medium.cut(cut, random);
         self.store = None;

@@ -9,7 +9,7 @@ use rivven_cluster::driver::backup::{self, Backup};
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
 use rivven_cluster::node::{
     Caller, Event, Input, Lineage, LinkState, MemoryStorage, Message, NodeInput, NodeMachine, NodeOutput,
-    OpaqueMessage, Output, Owner, Peer, Reply, Request, Storage as _, StoreTask, WriteBatch,
+    OpaqueMessage, Output, Owner, Peer, Reply, Request, StartOptions, Storage as _, StoreTask, WriteBatch,
 };
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
@@ -153,13 +153,18 @@ impl Fleet {
                 config.id, durable.standing, config.peers, binary.rules
             ),
         );
-        let expected_lineage = installed.expected_lineage;
+        let mut options = StartOptions::default();
+        options.lineage = installed.expected_lineage;
         self.hosts.insert(host, installed);
-        match NodeMachine::start(config, Seed::new(self.draws.draw()), durable, binary, self.processes.now) {
-            Ok(mut node) => {
-                if let Some(lineage) = expected_lineage {
-                    node.node_mut().expect_lineage(lineage);
-                }
+        match NodeMachine::start_with(
+            &options,
+            config,
+            Seed::new(self.draws.draw()),
+            durable,
+            binary,
+            self.processes.now,
+        ) {
+            Ok(node) => {
                 self.history.check_state(&node);
                 self.processes.start(host, node);
                 self.links.insert(host, SortedMap::new());
@@ -258,7 +263,7 @@ impl Fleet {
 
     fn announcement(&self, host: u64, stamp: Option<Lineage>) -> NodeInput {
         let node = self.node(host).id();
-        NodeInput::of_released(Input::stamp(node, stamp), node)
+        Input::peer_lineage(node, stamp).into()
     }
 
     /// Passes a message without a lineage to a node at once.

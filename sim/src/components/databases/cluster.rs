@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{
-    Caller, Event, Input, Job, Message, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Problem, Reply,
-    Request, SnapshotMessage, StoreTask,
+    Caller, Event, Message, NodeInput, NodeJob, NodeMachine, NodeOutput, Peer, Problem, Reply, Request,
+    SnapshotMessage, StoreTask,
 };
 use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Position;
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
-    fn run_slowly(&mut self, id: NodeId, job: Job, step: fn(&mut Cluster)) -> Input {
+    fn run_slowly(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
         let steps = self.random.between(1, 10);
         self.during_read = None;
@@ -310,12 +310,10 @@ impl Driver for Cluster {
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
         // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
         let may_lock = self.processes.node(id).lacks_state();
-        let job = job.into_released(id);
-        let result = match (&job, self.during_read) {
-            (Job::Background(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed(),
+        match (job.observe(), self.during_read) {
+            (Some(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed().into(),
             (_, Some(step)) if self.random.chance(1, 30) && !may_lock => self.run_slowly(id, job, step),
             _ => job.run(),
-        };
-        NodeInput::of_released(result, id)
+        }
     }
 }

@@ -99,7 +99,7 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     let input = if world.draws.chance(1, 2) {
         NodeInput::request(reserved, Caller::Operator, Request::Status.into())
     } else {
-        NodeInput::of_released(Input::Request { id: reserved, from: Caller::Client, request }, node_id(node))
+        Input::Request { id: reserved, from: Caller::Client, request }.into()
     };
     world.processes.get(node).pending.insert(reserved);
     world.checker.pending.insert((node, reserved), Expected::Rejection);

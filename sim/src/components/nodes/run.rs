@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rivven_cluster::StateMachine as _;
 use rivven_cluster::id::{Offset, PartitionId, ReadId, TopicId};
-use rivven_cluster::node::{Caller, Input, Job, Message, NodeInput, NodeJob, OpaqueMessage, Request};
+use rivven_cluster::node::{
+    BackgroundJob, Caller, Input, Message, NodeInput, NodeJob, OpaqueMessage, Request,
+};
 
 use super::checker::Expected;
 use super::forgery::{self, RACK_BYTES_MAX};
@@ -192,12 +194,12 @@ impl Run<'_> {
         if job.uses_state_machine() || !self.is_faulty(5) {
             return self.world.give(node, job.run());
         }
-        let results = match job.into_released(node_id(node)) {
-            Job::Background(job) => (0..=self.world.draw(2)).map(|_| job.failed()).collect(),
-            job @ Job::Snapshot(_) => vec![job.run()],
+        let Some(failed) = job.observe().map(BackgroundJob::failed) else {
+            return self.world.give(node, job.run());
         };
-        for result in results {
-            self.world.processes.handle(node, NodeInput::of_released(result, node_id(node)));
+        drop(job);
+        for _ in 0..=self.world.draw(2) {
+            self.world.processes.handle(node, failed.clone().into());
         }
         self.world.drain(node);
     }
@@ -248,7 +250,7 @@ impl Run<'_> {
             },
             _ => return requests::impersonate_driver(self.world, node),
         };
-        self.world.give(node, NodeInput::of_released(input, node_id(node)));
+        self.world.give(node, input.into());
     }
 
     /// Exceeds a large, fixed limit of the leader. That is slow, so most calls do nothing.

@@ -61,7 +61,7 @@ fn stamp_tells_a_member_from_a_foreign_node_with_its_id() {
             crate::node::protocol::message::Probe { node: id(2), boot: BootId::new(1), sent_micros: 1 };
         let message = compat::message::encode(PeerMessage::Probe(probe), id(2), BootId::new(1));
         cluster.wire.clear();
-        cluster.input(1, Input::stamp(id(1), stamp));
+        cluster.input(1, Input::peer_lineage(id(1), stamp));
         cluster.input(1, Input::Message { from: id(2), message });
         assert_eq!(!cluster.wire.is_empty(), is_heard, "{stamp:?}");
     }

@@ -3,11 +3,11 @@
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::driver::{Completion, Disk, PendingInput, PendingUpkeep, StorageError};
-use rivven_cluster::id::{ReadId, WriteId};
+use rivven_cluster::driver::{Completion, Disk, PendingInput, PendingUpkeep, Storage as _};
+use rivven_cluster::id::ReadId;
 use rivven_cluster::node::{BackgroundJob, WriteBatch};
 use rivven_cluster::partition::log::Read;
-use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
@@ -37,15 +37,7 @@ pub(crate) struct SimDisk {
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
     /// Operations in progress, with the time at which each one completes.
-    pub(super) under_way: Vec<(Instant, Work)>,
-}
-
-/// An operation of the disk.
-pub(super) enum Work {
-    /// A write. The store reports its result on completion.
-    Write(WriteId),
-    /// Another operation, with its result.
-    Other(Completion),
+    pub(super) under_way: Vec<(Instant, Completion)>,
 }
 
 impl SimDisk {
@@ -77,21 +69,16 @@ impl SimDisk {
         result
     }
 
-    fn finish_later(&mut self, work: Work) {
+    fn finish_later(&mut self, done: Completion) {
         let due = Instant::now() + self.draw_latency();
-        self.under_way.push((due, work));
+        self.under_way.push((due, done));
     }
-}
-
-fn failed(reason: String) -> StorageError {
-    StorageError::Failed { place: "the simulated disk".to_owned(), reason }
 }
 
 impl Disk for SimDisk {
     fn submit(&mut self, batch: WriteBatch) {
-        let id = batch.id;
-        self.work(|disk| disk.submit(batch, false));
-        self.finish_later(Work::Write(id));
+        let result = self.work(|disk| disk.write(&batch));
+        self.finish_later(Completion::Written(batch.id, result));
     }
 
     /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
@@ -108,17 +95,17 @@ impl Disk for SimDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        let result = self.work(|disk| disk.read(&read)).map_err(failed);
-        self.finish_later(Work::Other(Completion::Read(id, result)));
+        let result = self.work(|disk| disk.read(&read));
+        self.finish_later(Completion::Read(id, result));
     }
 
     fn save(&mut self, snapshot: Snapshot) {
-        let result = self.work(|disk| disk.save(&snapshot)).map_err(failed);
-        self.finish_later(Work::Other(Completion::Saved(result)));
+        let result = self.work(|disk| disk.save(&snapshot).inspect(|()| disk.begin_save(&snapshot)));
+        self.finish_later(Completion::Saved(result));
     }
 
     fn build(&mut self, job: Frozen) {
-        self.finish_later(Work::Other(Completion::Built(job.write())));
+        self.finish_later(Completion::Built(job.write()));
         lock(&self.disk).database.settle();
     }
 
@@ -141,11 +128,17 @@ impl Disk for SimDisk {
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        Box::pin(core::future::ready(self.work(|disk| disk.upkeep(&task))))
+        let result = self.work(|disk| if disk.has_failed() { None } else { disk.upkeep(&task).ok() });
+        Box::pin(core::future::ready(result.unwrap_or(UpkeepResult::Declined)))
     }
 
     async fn close(&mut self) {
-        self.work(NodeDisk::close);
+        self.work(|disk| {
+            disk.settle();
+            if !disk.has_failed() {
+                let _ = disk.finish();
+            }
+        });
     }
 
     async fn completed(&mut self) -> Completion {
@@ -153,14 +146,12 @@ impl Disk for SimDisk {
         let Some(place) = next else { return core::future::pending().await };
         sleep_until(self.under_way[place].0).await;
         let mut disk = lock(&self.disk);
-        match self.under_way.remove(place).1 {
-            Work::Write(id) => Completion::Written(id, disk.complete().map_err(failed)),
-            Work::Other(completion) => {
-                if matches!(completion, Completion::Saved(Ok(()))) {
-                    disk.complete_save();
-                }
-                completion
-            }
+        let (_, completion) = self.under_way.remove(place);
+        match completion {
+            Completion::Written(..) => disk.settle(),
+            Completion::Saved(Ok(())) => disk.complete_save(),
+            Completion::Read(..) | Completion::Saved(Err(_)) | Completion::Built(_) => {}
         }
+        completion
     }
 }

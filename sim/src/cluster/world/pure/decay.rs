@@ -14,8 +14,8 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::listing::Listing;
 use crate::kit::faults::{Fault, FaultKind};
+use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
-use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::reachable;
 
 /// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
@@ -81,6 +81,7 @@ impl<A: Application> World<A> {
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != place(node));
         let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.listing()?.intact())).collect();
         let copies = self.copies_to_keep();
+        self.host(node).disk.catch_up();
         let Some(disk) = self.host(node).disk.stored() else { return false };
         let Some(decay) = disk.aim(&owner, *batch, pick.is_multiple_of(8)) else { return false };
         let has_copies = |batch| intact.iter().filter(|all| all.contains(batch)).count() >= copies;
@@ -107,29 +108,20 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Passes a task of a node to its store.
-    pub(super) fn begin_upkeep(&mut self, node: u64, task: Upkeep) {
-        let host = self.host(node);
-        let (process, result) = (host.started, host.disk.upkeep(&task));
-        let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
-        self.queue.push(at, Event::UpkeepDone { node, process, done: Box::new((task, result)) });
-    }
-
-    pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: UpkeepResult) {
-        if matches!(&result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
+    pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
+        if matches!(result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
             reachable!(self.marks, ScrubFoundDamage);
         }
         if self.host(node).disk.has_replaced_a_hole() {
             reachable!(self.marks, SegmentReplaced);
         }
         let owner = owner(self.identity(node));
-        self.host(node).disk.end_upkeep(&owner, task, &result);
+        self.host(node).disk.end_upkeep(&owner, task, result);
         for task in self.last_copies(node) {
             let disk = &mut self.host(node).disk;
-            let restored = disk.upkeep(&task);
+            let restored = disk.restore_batches(&task);
             disk.end_upkeep(&owner, &task, &restored);
         }
-        self.deliver(node, Input::upkeep_done(owner.node, result));
     }
 
     /// Returns the tasks that undo the decay of batches which no host has intact any more.

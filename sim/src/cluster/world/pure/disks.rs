@@ -1,15 +1,18 @@
-//! The disk operations of the nodes of the pure world: how long they take, and why they fail.
+//! The tasks and jobs of the nodes of the pure world: how long they take, and why they fail.
 
-use rivven_cluster::id::{ReadId, WriteId};
-use rivven_cluster::node::{Input, Node, Request, WriteBatch};
-use rivven_cluster::partition::log::Read;
+use rivven_cluster::id::WriteId;
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{
+    BackgroundJob, Input, Node, NodeInput, NodeJob, Output, Request, StoreTask, WriteBatch,
+};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Snapshot;
 
 use super::World;
 use super::event::Event;
+use super::interface::Arrival;
 use crate::cluster::app::Application;
-use crate::cluster::checkers::{LogUsage, Rule};
+use crate::cluster::checkers::{Exemption, LogUsage, Rule};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::decay::SEGMENT_BYTES;
@@ -21,22 +24,65 @@ use crate::reachable;
 
 /// Longest time that a snapshot takes, in microseconds.
 const SLOW_SNAPSHOT: u64 = 1_500_000;
-/// Time without a write after which the driver lets a store do its maintenance, in nanoseconds.
-const IDLE_TIME: u64 = 20 * MILLISECOND;
-/// Interval at which the driver checks whether a full disk has room again, in nanoseconds.
-const ROOM_INTERVAL: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
-    pub(super) fn read(&mut self, node: u64, id: ReadId, read: &Read) {
-        self.note_faults_of_write(node);
-        let done = match self.host(node).disk.read(read) {
-            Ok(batches) => Input::Read { id, batches },
-            Err(reason) => Input::ReadFailed { id, reason },
-        };
-        self.finish_later(node, done);
+    /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other output is a task")]
+    pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
+        let process = self.host(node).started;
+        match output {
+            Some(Output::Write(batch)) => self.write(node, &batch, Some(task)),
+            Some(Output::SaveSnapshot(snapshot)) => {
+                self.save(node, &snapshot, |world| world.run_task(node, task))
+            }
+            Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
+                let at = self.now + self.draw_delay(node, false);
+                self.queue.push(at, Event::Read { node, process, task });
+            }
+            Some(_) => {
+                let result = self.run_task(node, task);
+                self.finish_later(node, result);
+            }
+            None => {
+                let result = self.run_task(node, task);
+                let Some((task, done)) = self.host(node).disk.take_upkeep() else {
+                    return self.feed(node, result);
+                };
+                let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
+                self.queue
+                    .push(at, Event::UpkeepDone { node, process, done: Box::new((task, done, result)) });
+            }
+        }
     }
 
-    pub(super) fn write(&mut self, node: u64, batch: WriteBatch) {
+    /// Runs a job, unless it has the state machine, and delivers its result later.
+    pub(super) fn start_job(&mut self, node: u64, job: NodeJob, output: Option<Output>) {
+        if let Some(Output::SaveSnapshot(snapshot)) = output {
+            self.save(node, &snapshot, |_| job.run());
+        } else if job.uses_state_machine() {
+            self.plan_execution(node, job);
+        } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
+            self.finish_later(node, job.run());
+        } else {
+            self.tell_result_later(node, job.run());
+        }
+    }
+
+    /// Runs a task other than a write.
+    pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
+        let before = self.note_faults_of_write(node);
+        if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
+            reachable!(self.marks, OnlyDeletions);
+        }
+        let result = self.host(node).disk.run(task);
+        if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
+            self.explain_failure(node, before, reason);
+        }
+        result
+    }
+
+    /// Begins a write. A node of an earlier release has no task for it.
+    pub(super) fn write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
         let shape = &self.scenario.shape;
         let stream = self.choices.stream(Draw::Disk, node);
         let mut micros = stream.between(shape.write_micros.0, shape.write_micros.1);
@@ -64,9 +110,10 @@ impl<A: Application> World<A> {
             let used = (segment + 1).saturating_sub(core::mem::replace(&mut host.compacted_in, segment));
             host.segments_per_snapshot = host.segments_per_snapshot.max(used);
         }
-        match &mut host.process {
-            Some(process) if process.node().is_none() => process.is_writing = true,
-            Some(_) | None => host.disk.submit(batch, is_late),
+        if let Some(task) = task {
+            host.disk.submit(task, is_late);
+        } else if let Some(process) = &mut host.process {
+            process.is_writing = true;
         }
         self.note_misdirection(node, before);
         self.queue.push(done, Event::WriteDone { node, process, id });
@@ -82,20 +129,24 @@ impl<A: Application> World<A> {
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
-    pub(super) fn save(&mut self, node: u64, snapshot: &Snapshot) {
+    fn save(&mut self, node: u64, snapshot: &Snapshot, run: impl FnOnce(&mut Self) -> NodeInput) {
+        // Nothing stops the wrong program before the entry that names the right one.
+        let is_unnamed =
+            || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
+        if self.host(node).is_impostor && is_unnamed() {
+            self.checkers.forgive(Exemption::WrongProgramSnapshot);
+        }
         self.checkers.saves(&self.app, self.roster.id(node), snapshot);
-        // A write in progress may have failed already. After that, the store rejects every further operation.
+        // A write in progress may have failed already. After that, every further operation fails.
         let before = self.note_faults_of_write(node);
-        let saved = self.host(node).disk.save(snapshot);
+        let result = run(self);
         self.note_misdirection(node, before);
-        let input = match saved {
-            Ok(()) => Input::SnapshotSaved,
-            Err(reason) => {
-                self.explain_failure(node, before, &reason);
-                Input::SnapshotFailed { reason }
-            }
-        };
-        self.finish_later(node, input);
+        if let Some(Input::SnapshotFailed { reason }) = result.observed() {
+            self.explain_failure(node, before, reason);
+        } else if result.observed() == Some(&Input::SnapshotSaved) {
+            self.host(node).disk.begin_save(snapshot);
+        }
+        self.finish_later(node, result);
     }
 
     /// Records the present faults of a disk before an operation, which may be the first one after a write was submitted, and
@@ -109,22 +160,29 @@ impl<A: Application> World<A> {
         faults
     }
 
-    pub(super) fn finish_later(&mut self, node: u64, input: Input) {
+    pub(super) fn finish_later(&mut self, node: u64, input: impl Into<Arrival>) {
+        let input = input.into();
+        let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
+        let (at, process) = (self.now + self.draw_delay(node, is_snapshot), self.host(node).started);
+        self.queue.push(at, Event::Input { node, process, input });
+    }
+
+    /// Draws the duration of an operation other than a write, in nanoseconds.
+    fn draw_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
         let (least, most) = self.scenario.shape.write_micros;
         let stream = self.choices.stream(Draw::Snapshot, node);
         let mut micros = stream.between(least, most);
-        if matches!(input, Input::SnapshotBuilt(_) | Input::SnapshotSaved) && stream.chance(1, 4) {
+        if is_snapshot && stream.chance(1, 4) {
             // A large state takes long. Meanwhile the cluster may have another leader.
             micros += stream.below(SLOW_SNAPSHOT);
         }
-        let process = self.host(node).started;
-        self.queue.push(self.now + micros * MICROSECOND, Event::Input { node, process, input });
+        micros * MICROSECOND
     }
 
     /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
     /// changed before the result arrives. That is a fault, which a healthy node on trial does not have. It does not
     /// begin after the deadline of the run, which would not wait for its end.
-    pub(super) fn tell_result_later(&mut self, node: u64, result: Input) {
+    pub(super) fn tell_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
         let now = self.now / MILLISECOND;
         let may_be_slow = !shape.is_on_trial_at(now) && now < shape.ends;
@@ -133,16 +191,16 @@ impl<A: Application> World<A> {
         let delay = stream.below(most) * MILLISECOND;
         self.phases.delay_result(shape, now, (self.now + delay) / MILLISECOND);
         let process = self.host(node).started;
-        self.queue.push(self.now + delay, Event::Input { node, process, input: result });
+        self.queue.push(self.now + delay, Event::Input { node, process, input: result.into() });
     }
 
-    pub(super) fn input_arrives(&mut self, node: u64, input: Input) {
-        if input == Input::SnapshotSaved {
+    pub(super) fn input_arrives(&mut self, node: u64, input: Arrival) {
+        if input.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
         if matches!(
-            input,
-            Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. }
+            input.observed(),
+            Some(Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. })
         ) {
             self.host(node).disk.database.settle();
         }
@@ -163,67 +221,12 @@ impl<A: Application> World<A> {
         if let Some(process) = &mut host.process {
             process.is_writing = false;
         }
-        let completed = host.disk.complete();
+        let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
         self.note_misdirection(node, before);
-        let input = match completed {
-            Ok(()) => Input::Written(id),
-            Err(reason) => {
-                self.explain_failure(node, before, &reason);
-                Input::WriteFailed { id, reason }
-            }
-        };
-        self.plan_tidying(node);
-        self.deliver(node, input);
-    }
-
-    /// Lets the store do its maintenance once it is idle.
-    fn plan_tidying(&mut self, node: u64) {
-        let (at, tidies) = (self.now + IDLE_TIME, self.scenario.shape.tidies);
-        let Some(process) =
-            self.host(node).process.as_mut().filter(|process| tidies && process.node().is_some())
-        else {
-            return;
-        };
-        if process.tidies_at.replace(at).is_none() {
-            let process = process.number;
-            self.queue.push(at, Event::Tidy { node, process });
+        if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
+            self.explain_failure(node, before, reason);
         }
-    }
-
-    pub(super) fn tidy(&mut self, node: u64, number: u64) {
-        let now = self.now;
-        let host = self.host(node);
-        let Some(process) = &mut host.process else { return };
-        if let Some(at) = process.tidies_at.filter(|at| *at > now) {
-            return self.queue.push(at, Event::Tidy { node, process: number });
-        }
-        process.tidies_at = None;
-        if !host.disk.is_busy()
-            && !host.has_failed
-            && host.disk.disk_faults() == DiskFaults::default()
-            && host.disk.tidy()
-        {
-            self.plan_tidying(node);
-        }
-    }
-
-    /// Checks at intervals whether a node lacks room, and whether its disk has some again, as a driver of `Node` must.
-    pub(super) fn check_room(&mut self, node: u64, process: u64) {
-        self.queue.push(self.now + ROOM_INTERVAL, Event::Room { node, process });
-        if self.host(node).node().is_some_and(Node::accepts_only_deletions)
-            && let Some(input) = self.find_room(node)
-        {
-            self.deliver(node, input);
-        }
-    }
-
-    /// Returns the input that tells a node that its disk has room again, if it has.
-    pub(super) fn find_room(&mut self, node: u64) -> Option<Input> {
-        reachable!(self.marks, OnlyDeletions);
-        let host = self.host(node);
-        let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
-        let has_room = faults == DiskFaults::default() && host.disk.regains_room();
-        host.node().filter(|_| has_room).map(Node::room_is_back)
+        self.deliver(node, result);
     }
 
     /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.

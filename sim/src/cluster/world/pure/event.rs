@@ -3,10 +3,11 @@
 use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::WriteId;
-use rivven_cluster::node::{Caller, Input, Lineage, Message, Reply, Request};
+use rivven_cluster::node::{Caller, Lineage, Message, NodeInput, Reply, Request, StoreTask};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::swim::{CallId, Question};
 
+use super::interface::Arrival;
 use crate::cluster::world::names::Address;
 
 /// Number of the first client of a program. The clients of the application have lower numbers.
@@ -26,13 +27,11 @@ pub(super) enum Event {
     /// The disk of a node has completed a write.
     WriteDone { node: u64, process: u64, id: WriteId },
     /// A process receives an input, such as the result of a read, a background job or a gossip request.
-    Input { node: u64, process: u64, input: Input },
-    /// The store of a node may have been idle for long enough to do its maintenance.
-    Tidy { node: u64, process: u64 },
+    Input { node: u64, process: u64, input: Arrival },
+    /// A read that later tasks may have overtaken reaches the store.
+    Read { node: u64, process: u64, task: StoreTask },
     /// The store of a node has completed a task of the scrub or the repair.
-    UpkeepDone { node: u64, process: u64, done: Box<(Upkeep, UpkeepResult)> },
-    /// A node checks whether its disk has room again.
-    Room { node: u64, process: u64 },
+    UpkeepDone { node: u64, process: u64, done: Box<(Upkeep, UpkeepResult, NodeInput)> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip question arrives. `asker` is the node that asks, its process, and the number of the call there.
@@ -94,8 +93,7 @@ impl Event {
             | Event::Input { node, process, .. }
             | Event::Executed { node, process, .. }
             | Event::UpkeepDone { node, process, .. }
-            | Event::Tidy { node, process }
-            | Event::Room { node, process }
+            | Event::Read { node, process, .. }
             | Event::Wall { node, process }
             | Event::Timer { node, process } => Some((*node, Some(*process))),
             _ => None,

@@ -1,6 +1,6 @@
 //! The founding record, and a founder that loses its disk.
 
-use rivven_cluster::node::{Durable, Input, Output};
+use rivven_cluster::node::{Durable, Input, Output, Storage as _};
 
 use super::World;
 use super::event::Event;
@@ -21,11 +21,7 @@ impl<A: Application> World<A> {
             return;
         }
         let (batch, disk) = (Durable::founding_record(node_id(1)), &mut self.host(1).disk);
-        let written = disk.open(&owner(1)).map_err(|error| error.to_string()).and_then(|_| {
-            disk.submit(batch.clone(), false);
-            disk.complete()
-        });
-        disk.close();
+        let written = disk.open(&owner(1)).and_then(|_| disk.write(&batch)).and_then(|()| disk.finish());
         self.end_process(1, Cut::Killed);
         if let Err(error) = written {
             self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));

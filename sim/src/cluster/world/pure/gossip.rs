@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
             let process = host.started;
             self.effects.count(fault, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
-            self.dispatch(Event::Input { node, process, input });
+            self.dispatch(Event::Input { node, process, input: input.into() });
         }
     }
 
@@ -114,7 +114,7 @@ impl<A: Application> World<A> {
 
     fn tell_later(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
         let at = self.now + micros * MICROSECOND;
-        self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input) });
+        self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input).into() });
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream

@@ -71,12 +71,14 @@ pub(super) struct Host<M> {
 }
 
 impl<M: StateMachine> Host<M> {
-    pub(super) fn new(store: Store) -> Host<M> {
+    pub(super) fn new(store: Store, tidies: bool) -> Host<M> {
+        let mut disk = NodeDisk::new(store);
+        disk.tidies = tidies;
         Host {
             process: None,
             started: 0,
             features: FEATURE_LEVEL,
-            disk: NodeDisk::new(store),
+            disk,
             clock: Skew::start(0),
             wall_ahead: 0,
             is_off: false,

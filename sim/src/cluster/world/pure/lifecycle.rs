@@ -2,7 +2,7 @@
 
 use rivven_cluster::id::RequestId;
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Caller, Durable, Halt, Input, Request, StartError};
+use rivven_cluster::node::{Caller, Durable, Halt, Input, Request, StartError, StartOptions};
 use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 
 use super::addresses::{WILDCARD, address};
@@ -59,7 +59,6 @@ impl<A: Application> World<A> {
         self.checkers.understands(self.roster.id(node), features);
         let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
         let config = self.roster.config(installed, features, self.names, gossips_at);
-        let peers = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", node * 10_000 + number);
         self.check_as_survivor(node, release, &durable);
         let machine = match self.new_machine(node, release) {
@@ -76,16 +75,11 @@ impl<A: Application> World<A> {
         let may_guess =
             is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
         let now = host.clock.local(now);
-        let uses_node_machine = self.scenario.shape.uses_node_machine;
-        let start = Start {
-            founding: self.roster.founding(installed),
-            config,
-            seed,
-            durable,
-            now,
-            release,
-            uses_node_machine,
-        };
+        let has_custom_driver = self.scenario.shape.has_custom_driver;
+        let is_lax = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
+        let mut options = StartOptions::default();
+        options.founding = self.roster.founding(installed);
+        let start = Start { options, config, seed, durable, now, release, has_custom_driver, is_lax };
         match Process::start(number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
@@ -101,7 +95,7 @@ impl<A: Application> World<A> {
                 }
                 self.update_machines();
                 self.may_run(node);
-                self.has_started(node, peers);
+                self.has_started(node, Vec::new());
             }
             // A snapshot from before the first rules shows only that the program cannot decode it.
             Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
@@ -162,18 +156,15 @@ impl<A: Application> World<A> {
         Some(durable)
     }
 
-    /// Connects a process that has started, and carries out its first outputs.
+    /// Connects a process that has started, and carries out its first outputs. Only an earlier release needs its `peers`.
     pub(super) fn has_started(&mut self, node: u64, peers: Vec<Address>) {
         let (now, number) = (self.now, self.host(node).started);
         self.marks.started(node);
         self.restarts += u64::from(number > 1);
         self.trace.record(now, &Record::Start { node, process: number, refused: None });
-        if self.host(node).process.as_ref().is_some_and(Process::uses_node_machine) {
-            self.connect(node, Vec::new());
-        } else {
-            self.connect(node, peers);
+        self.connect(node, peers);
+        if self.is_released(node) {
             self.update_wall_clock(node, number);
-            self.check_room(node, number);
         }
         self.hasten_scrub(node);
         self.set_priority(node);
@@ -265,7 +256,6 @@ impl<A: Application> World<A> {
 
     /// Ends the process of a node. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
-        let now = self.now;
         let key = node * 10_000 + self.host(node).started;
         let mut random = self.choices.stream(Draw::PowerLoss, key).clone();
         let host = self.host(node);
@@ -273,18 +263,11 @@ impl<A: Application> World<A> {
         let before = host.disk.disk_faults();
         let ended = host.disk.cut(cut, &mut random);
         self.note_misdirection(node, before);
-        let Some(process) = self.host(node).process.take() else { return ended };
-        self.marks.note_all(Mark::ReadByLease, process.reads_by_lease());
-        self.trace.draw(|picture| picture.ended(now, node));
-        self.disconnect(node, &process);
-        let host = self.host(node);
-        host.works_until = 0;
-        let waiting = core::mem::replace(&mut host.waiting, host.is_paused.then(Vec::new));
-        for event in waiting.into_iter().flatten() {
-            if let Event::Request { attempt, .. } = event {
-                self.connection_breaks_soon(attempt);
-            }
+        if core::mem::take(&mut self.host(node).disk.is_misused) {
+            self.checkers
+                .broken(Rule::Invariant, format!("node {node} has changed its store after that had failed"));
         }
+        let Some(process) = self.remove_process(node) else { return ended };
         let is_lost = process.is_writing && random.chance(1, 2);
         if let Some(files) = process.into_files(is_lost) {
             self.host(node).disk.replace_files(files);
@@ -295,6 +278,32 @@ impl<A: Application> World<A> {
             InterruptedWrite::Idle => {}
         }
         ended
+    }
+
+    /// Ends the process of a node after the last task of its store.
+    pub(super) fn close_process(&mut self, node: u64) {
+        if !self.is_released(node)
+            && let Some(task) = self.remove_process(node).and_then(Process::finish)
+        {
+            drop(self.host(node).disk.run(task));
+        }
+        self.end_process(node, Cut::Killed);
+    }
+
+    fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
+        let process = self.host(node).process.take()?;
+        self.marks.note_all(Mark::ReadByLease, process.reads_by_lease());
+        self.trace.draw(|picture| picture.ended(self.now, node));
+        self.disconnect(node, &process);
+        let host = self.host(node);
+        host.works_until = 0;
+        let waiting = core::mem::replace(&mut host.waiting, host.is_paused.then(Vec::new));
+        for event in waiting.into_iter().flatten() {
+            if let Event::Request { attempt, .. } = event {
+                self.connection_breaks_soon(attempt);
+            }
+        }
+        Some(process)
     }
 
     /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.

@@ -4,7 +4,7 @@
 //! node goes on without it.
 
 use rivven_cluster::kv::Command;
-use rivven_cluster::node::{Halt, Node, StateMachineFailure};
+use rivven_cluster::node::{Halt, Node, NodeJob, StateMachineFailure};
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::World;
@@ -111,14 +111,14 @@ impl<A: Application> World<A> {
         self.count_kind(FaultKind::Poison);
     }
 
-    /// Schedules the end of the task that a node has given to its executor, if it has given a new one.
-    pub(super) fn plan_execution(&mut self, node: u64) {
+    /// Schedules the job that has the state machine of a node.
+    pub(super) fn plan_execution(&mut self, node: u64, job: NodeJob) {
         let slow = self.present_faults().find_map(|window| {
             let Fault::SlowMachine { node: slow, command, query } = window.fault else { return None };
             (slow == node).then_some((window.id, command * MILLISECOND, query * MILLISECOND, window.ends))
         });
         let Some(process) = &mut self.hosts[super::place(node)].process else { return };
-        let Some(backlog) = process.begin_task() else { return };
+        let backlog = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
         let (mut takes, mut count) = (stream.between(20, 300) * MICROSECOND, u64::MAX);
         if let Some((id, command, query, ends)) = slow {
@@ -139,7 +139,7 @@ impl<A: Application> World<A> {
 
     /// Makes the calls of a task, for at most `count` entries or queries, and passes the result to the node.
     pub(super) fn execute(&mut self, node: u64, count: u64) {
-        if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.execute(count)) {
+        if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.run_job(count)) {
             let host = self.host(node);
             if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
                 && let Some(stored) = machine.stored().filter(|_| machine.has_restored())

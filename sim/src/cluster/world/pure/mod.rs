@@ -192,7 +192,7 @@ impl<A: Application> World<A> {
         let shape = &scenario.shape;
         let network_faults = shape.network(seed.child("weather", 0));
         let gossip_faults = shape.network(seed.child("gossip weather", 0));
-        let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
+        let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store, shape.tidies)).collect();
         let mut checkers = Checkers::of(&scenario, &app, options.ignored);
         if options.release.is_some() {
             checkers.exempt(Exemption::SoundReleases);
@@ -377,12 +377,15 @@ impl<A: Application> World<A> {
             Event::LinkLost { node, process, peer } => self.link_is_lost(node, process, peer),
             Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
             Event::Input { node, input, .. } => self.input_arrives(node, input),
-            Event::Tidy { node, process } => self.tidy(node, process),
-            Event::UpkeepDone { node, done, .. } => {
-                let (task, result) = *done;
-                self.end_upkeep(node, &task, result);
+            Event::Read { node, task, .. } => {
+                let result = self.run_task(node, task);
+                self.deliver(node, result);
             }
-            Event::Room { node, process } => self.check_room(node, process),
+            Event::UpkeepDone { node, done, .. } => {
+                let (task, result, input) = *done;
+                self.end_upkeep(node, &task, &result);
+                self.deliver(node, input);
+            }
             Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
             Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),
             Event::Wall { node, process } => {

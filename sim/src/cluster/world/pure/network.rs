@@ -190,7 +190,7 @@ impl<A: Application> World<A> {
             && process.node().is_some()
             && core::mem::replace(&mut process.stamp, stamp) != stamp
         {
-            self.feed(to, Input::stamp(node_id(receiver), stamp));
+            self.feed(to, Input::peer_lineage(node_id(receiver), stamp));
         }
         self.deliver(to, input);
     }

@@ -1,19 +1,18 @@
 //! The steps of the nodes of the pure world: passes inputs to them, and carries out their outputs.
 
 use rivven_cluster::id::Term;
-use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Caller, Event as NodeEvent, Input, Output, Request};
 use rivven_cluster::raft::Role;
 use rivven_cluster::swim;
 
 use super::event::Event;
 use super::host::Host;
-use super::interface::Duty;
+use super::interface::{Arrival, Duty};
 use super::judge::concerns_partitions;
 use super::process::Process;
 use super::{World, place};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::Exemption;
+use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::FaultKind;
@@ -26,7 +25,7 @@ impl<A: Application> World<A> {
     }
 
     /// Passes an input to a node, and completes its step.
-    pub(super) fn deliver(&mut self, node: u64, input: Input) {
+    pub(super) fn deliver(&mut self, node: u64, input: impl Into<Arrival>) {
         self.feed(node, input);
         self.complete_step(node);
     }
@@ -41,16 +40,25 @@ impl<A: Application> World<A> {
     }
 
     /// Passes an input to a node, if it runs.
-    pub(super) fn feed(&mut self, node: u64, input: Input) {
+    pub(super) fn feed(&mut self, node: u64, input: impl Into<Arrival>) {
+        self.pass(node, input.into());
+    }
+
+    fn pass(&mut self, node: u64, arrival: Arrival) {
         let (at, host) = (self.now, &mut self.hosts[place(node)]);
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
-        if matches!(input, Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }) {
-            self.transferred_at = at;
+        if let Some(input) = arrival.observed() {
+            if matches!(
+                input,
+                Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
+            ) {
+                self.transferred_at = at;
+            }
+            self.checkers.input(self.roster.id(node), input);
+            self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
         }
-        self.checkers.input(self.roster.id(node), &input);
-        self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input: &input });
-        process.handle(now, input);
+        process.handle(now, arrival);
     }
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
@@ -75,15 +83,16 @@ impl<A: Application> World<A> {
         let mut outputs = 0;
         loop {
             while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll) {
-                outputs += u64::from(matches!(duty, Duty::Output(_)));
+                outputs += u64::from(matches!(
+                    duty,
+                    Duty::Output(_) | Duty::Task(_, Some(_)) | Duty::Job(_, Some(_))
+                ));
                 self.perform(node, duty, &mut undelivered);
             }
-            let Some(peer) = undelivered.pop() else { break };
+            let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
+            let Some(peer) = undelivered.pop().filter(|_| !is_lax) else { break };
             undelivered.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
-        }
-        while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll_after_drain) {
-            self.perform(node, duty, &mut undelivered);
         }
         while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
             if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
@@ -93,9 +102,7 @@ impl<A: Application> World<A> {
             }
         }
         let Some(process) = &mut self.host(node).process else { return };
-        process.settled();
         let effort = process.take_effort();
-        self.plan_execution(node);
         self.charge(node, effort);
         self.draw(node);
         self.judge_step(node, outputs);
@@ -110,15 +117,19 @@ impl<A: Application> World<A> {
                     self.act(node, output, undelivered);
                 }
             }
-            Duty::Job(job) if job.uses_copy() => self.finish_later(node, job.run()),
-            Duty::Job(job) => self.tell_result_later(node, job.run()),
-            Duty::Upkeep(task) => self.begin_upkeep(node, task),
+            Duty::Task(task, output) => {
+                self.observe_work(node, output.as_ref());
+                self.start_task(node, task, output);
+            }
+            Duty::Job(job, output) => {
+                self.observe_work(node, output.as_ref());
+                self.start_job(node, job, output);
+            }
             Duty::ReadWallClock => {
                 let input = self.read_wall_clock(node);
-                self.feed(node, input);
-            }
-            Duty::CheckRoom => {
-                if let Some(input) = self.find_room(node) {
+                if self.host(node).process.as_ref().is_some_and(|process| process.is_lax) {
+                    self.finish_later(node, input);
+                } else {
                     self.feed(node, input);
                 }
             }
@@ -127,6 +138,13 @@ impl<A: Application> World<A> {
                     process.settled();
                 }
             }
+        }
+    }
+
+    fn observe_work(&mut self, node: u64, output: Option<&Output>) {
+        if let Some(output) = output {
+            self.observe(node, output);
+            self.strike_at_output(node, output);
         }
     }
 
@@ -139,26 +157,10 @@ impl<A: Application> World<A> {
 
     fn act(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
         match output {
-            Output::Write(batch) => self.write(node, batch),
-            // A node of an earlier release has its own disk.
-            Output::BuildSnapshot | Output::Read { .. } if self.is_released(node) => {}
-            Output::SaveSnapshot(_) if self.is_released(node) => {
-                self.finish_later(node, Input::SnapshotSaved)
-            }
-            Output::BuildSnapshot => {
-                let state = self.host(node).process.as_mut().and_then(Process::build);
-                self.finish_later(node, Input::SnapshotBuilt(state.unwrap_or_default()));
-            }
-            Output::Read { id, read } => self.read(node, id, &read),
-            Output::SaveSnapshot(snapshot) => {
-                // Nothing stops the wrong program before the entry that names the right one.
-                let is_unnamed =
-                    || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
-                if self.host(node).is_impostor && is_unnamed() {
-                    self.checkers.forgive(Exemption::WrongProgramSnapshot);
-                }
-                self.save(node, &snapshot);
-            }
+            // Only a node of an earlier release has these four. It has its own disk.
+            Output::Write(batch) => self.write(node, &batch, None),
+            Output::BuildSnapshot | Output::Read { .. } => {}
+            Output::SaveSnapshot(_) => self.finish_later(node, Input::SnapshotSaved),
             Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
             Output::Reply { id, reply } => self.replies(node, id, reply),
             Output::Dial(name) => self.plan_dial(node, Address::of(&name)),
@@ -178,6 +180,10 @@ impl<A: Application> World<A> {
             Output::Event(NodeEvent::SnapshotRepaired { at, .. }) => {
                 reachable!(self.marks, SnapshotRepaired);
                 self.host(node).disk.has_repaired_snapshot(at);
+            }
+            Output::Event(NodeEvent::DutyViolated { reason, .. }) => {
+                self.checkers
+                    .broken(Rule::Invariant, format!("node {node} blames a correct driver: {reason}"));
             }
             Output::Event(_) => {}
         }

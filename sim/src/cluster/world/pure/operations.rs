@@ -36,7 +36,7 @@ impl<A: Application> World<A> {
                 let is_in_order = self.choices.choose(Draw::Fault, self.scenario.faults[place].id, 2) == 1;
                 if is_in_order {
                     let process = self.host(*node).started;
-                    self.dispatch(Event::Input { node: *node, process, input: Input::Leave });
+                    self.dispatch(Event::Input { node: *node, process, input: Input::Leave.into() });
                 }
                 let delay = if is_in_order { LEAVING } else { 0 };
                 self.queue.push(self.now + delay, Event::Operation { place });

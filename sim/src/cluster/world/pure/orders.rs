@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return self.stage.has_stopped(node) };
         process.leaves_by = Some(until);
         let process = process.number;
-        self.queue.push(self.now, Event::Input { node, process, input: Input::Leave });
+        self.queue.push(self.now, Event::Input { node, process, input: Input::Leave.into() });
         self.queue.push(until, Event::Timer { node, process });
     }
 
@@ -74,8 +74,7 @@ impl<A: Application> World<A> {
             reachable!(self.marks, LeftGracefully);
         }
         self.say_goodbye(node);
-        self.host(node).disk.close();
-        self.end_process(node, Cut::Killed);
+        self.close_process(node);
         true
     }
 }

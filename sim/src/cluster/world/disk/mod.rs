@@ -1,11 +1,13 @@
 //! The disk of a node: either a list of atomic batches, or a production store on a simulated medium.
 
+mod operations;
+
 use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::driver::{Folder as _, Owner, Storage, StorageError};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Durable, StartError, WriteBatch};
+use rivven_cluster::node::{Durable, NodeInput, StartError, StoreTask, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
@@ -27,6 +29,22 @@ pub(super) struct NodeDisk {
     log: LogDisk,
     /// The file of a state on disk.
     pub(super) database: DatabaseDisk,
+    /// Whether an idle store does its maintenance.
+    pub(super) tidies: bool,
+    write: Option<Write>,
+    /// The last upkeep, with its result.
+    upkeep: Option<(Upkeep, UpkeepResult)>,
+    /// Whether a change of the store has failed in this process.
+    has_failed: bool,
+    /// Whether a change has followed a failed one.
+    pub(super) is_misused: bool,
+}
+
+/// The task of a write in progress.
+enum Write {
+    /// It runs when its result is due, or before the next task.
+    Late(StoreTask),
+    Begun(NodeInput),
 }
 
 enum LogDisk {
@@ -86,12 +104,21 @@ impl NodeDisk {
             Store::Redb => LogDisk::Stored(Box::new(StoredDisk::on(Device::default()))),
             Store::Segments => LogDisk::Stored(Box::new(StoredDisk::on(SimFolder::default()))),
         };
-        NodeDisk { log, database: DatabaseDisk::default() }
+        NodeDisk {
+            log,
+            database: DatabaseDisk::default(),
+            tidies: false,
+            write: None,
+            upkeep: None,
+            has_failed: false,
+            is_misused: false,
+        }
     }
 
     /// Opens the disk for a new process and reads the durable state. A store that is damaged or contradicts itself is
     /// set aside.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        self.has_failed = false;
         let found = self.open_once(owner)?;
         let checked = found.check(owner.node);
         if !matches!(checked, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
@@ -185,27 +212,10 @@ impl NodeDisk {
         }
     }
 
-    /// Starts a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
-    pub(super) fn submit(&mut self, batch: WriteBatch, is_late: bool) {
-        match &mut self.log {
-            LogDisk::Batches(disk) => disk.in_flight = Some(batch),
-            LogDisk::Stored(disk) => disk.submit(batch, is_late),
-        }
-    }
-
-    /// Reads batches of a partition.
-    pub(super) fn read(&mut self, read: &Read) -> Result<Vec<Batch>, String> {
-        match &mut self.log {
-            LogDisk::Batches(disk) => Ok(disk.records.read(read)),
-            LogDisk::Stored(disk) => disk.read(read).map_err(|error| error.to_string()),
-        }
-    }
-
-    /// Saves a snapshot. A list of batches does nothing, since the batch that refers to the snapshot contains it.
-    pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), String> {
-        match &mut self.log {
-            LogDisk::Batches(_) => Ok(()),
-            LogDisk::Stored(disk) => disk.save(snapshot).map_err(|error| error.to_string()),
+    /// Records a snapshot that the store has saved, which is durable only after [`complete_save`](Self::complete_save).
+    pub(super) fn begin_save(&mut self, snapshot: &Snapshot) {
+        if let Some(disk) = self.stored() {
+            disk.listing.snapshots.begin_save(snapshot.at);
         }
     }
 
@@ -217,22 +227,6 @@ impl NodeDisk {
         }
     }
 
-    /// Completes the write in progress.
-    pub(super) fn complete(&mut self) -> Result<(), String> {
-        match &mut self.log {
-            LogDisk::Batches(disk) => disk.complete(),
-            LogDisk::Stored(disk) => disk.complete().map_err(|error| error.to_string()),
-        }
-    }
-
-    /// Checks whether a write is in progress.
-    pub(super) fn is_busy(&self) -> bool {
-        match &self.log {
-            LogDisk::Batches(disk) => disk.in_flight.is_some(),
-            LogDisk::Stored(disk) => disk.is_busy(),
-        }
-    }
-
     /// Checks whether the write in progress renames files.
     pub(super) fn is_renaming(&self) -> bool {
         self.folder().is_some_and(SimFolder::is_renaming)
@@ -240,6 +234,8 @@ impl NodeDisk {
 
     /// Ends the process, and decides what happens to the write in progress.
     pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
+        self.catch_up();
+        self.write = None;
         self.database.cut(cut, &mut random.clone());
         match &mut self.log {
             LogDisk::Batches(disk) => disk.cut(random),
@@ -324,40 +320,27 @@ impl NodeDisk {
         }
     }
 
-    /// Lets an idle store do a part of its maintenance. Returns whether there may be more to do.
-    pub(super) fn tidy(&mut self) -> bool {
-        self.stored().is_some_and(StoredDisk::tidy)
-    }
-
     /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
     pub(super) fn finish_tidying(&mut self) {
         if let Some(disk) = self.stored() {
-            while disk.tidy() {}
+            while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
         }
     }
 
-    /// Does the same as [`Storage::regains_room`].
-    pub(super) fn regains_room(&mut self) -> bool {
-        self.stored().is_some_and(StoredDisk::regains_room)
+    /// Undoes the decay of batches without the node.
+    pub(super) fn restore_batches(&mut self, task: &Upkeep) -> UpkeepResult {
+        self.catch_up();
+        let is_sound = !self.has_failed && !self.has_faults();
+        let restored = self.stored().filter(|_| is_sound).map(|disk| disk.store().upkeep(task));
+        restored.and_then(Result::ok).unwrap_or(UpkeepResult::Declined)
     }
 
-    /// Does the same as [`Storage::upkeep`].
-    pub(super) fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
-        self.stored().map_or(UpkeepResult::Declined, |disk| disk.upkeep(task))
-    }
-
-    /// Completes that task.
+    /// Completes a task of upkeep.
     pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+        let has_failed = self.has_failed;
         if let Some(disk) = self.stored() {
-            disk.end_upkeep(owner, task, result);
-        }
-    }
-
-    /// Completes the write in progress and closes the store in order, as the driver does when it ends.
-    pub(super) fn close(&mut self) {
-        if let Some(stored) = self.stored() {
-            stored.close();
+            disk.end_upkeep(owner, task, result, has_failed);
         }
     }
 
@@ -436,8 +419,7 @@ impl NodeDisk {
     }
 }
 
-/// Used by the commands of an operator, which write synchronously. A process writes with [`NodeDisk::submit`]
-/// instead.
+/// Used by the commands of an operator, which write synchronously.
 impl Storage for BatchDisk {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         Ok(self.durable.clone())
@@ -458,16 +440,16 @@ impl Storage for BatchDisk {
 }
 
 impl BatchDisk {
-    fn complete(&mut self) -> Result<(), String> {
-        let Some(batch) = self.in_flight.take() else { return Ok(()) };
-        if self.disk_faults.is_full {
-            return Err("no space left".to_owned());
-        }
-        if core::mem::take(&mut self.disk_faults.fails_next_sync) {
-            return Err("the sync failed".to_owned());
-        }
-        self.keep(&batch);
-        Ok(())
+    fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        let reason = if self.disk_faults.is_full {
+            "no space left"
+        } else if core::mem::take(&mut self.disk_faults.fails_next_sync) {
+            "the sync failed"
+        } else {
+            self.in_flight = Some(batch.clone());
+            return Ok(());
+        };
+        Err(StorageError::Failed { place: "the simulated disk".to_owned(), reason: reason.to_owned() })
     }
 
     fn keep(&mut self, batch: &WriteBatch) {

@@ -1,0 +1,140 @@
+//! The disk as the store of a running node. A write is durable only after [`NodeDisk::settle`], so a crash can tear it.
+
+use rivven_cluster::node::{Durable, NodeInput, SnapshotSaver, Storage, StorageError, StoreTask, WriteBatch};
+use rivven_cluster::partition::log::Read;
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::raft::Snapshot;
+
+use super::{LogDisk, NodeDisk, Write};
+use crate::cluster::storage::block_device::DiskFaults;
+use crate::cluster::world::stored::StoredDisk;
+
+impl NodeDisk {
+    /// Starts the task of a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
+    pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_late: bool) {
+        self.write = Some(Write::Late(task));
+        if !is_late {
+            self.catch_up();
+        }
+    }
+
+    /// Runs any other task.
+    pub(in crate::cluster::world) fn run(&mut self, task: StoreTask) -> NodeInput {
+        self.catch_up();
+        task.run(self)
+    }
+
+    pub(in crate::cluster::world) fn catch_up(&mut self) {
+        if let Some(Write::Late(task)) = self.write.take_if(|write| matches!(write, Write::Late(_))) {
+            self.write = Some(Write::Begun(task.run(self)));
+        }
+    }
+
+    /// Completes the task of a write, and returns its result.
+    pub(in crate::cluster::world) fn complete(&mut self) -> Option<NodeInput> {
+        self.catch_up();
+        self.settle();
+        let Write::Begun(result) = self.write.take()? else { return None };
+        Some(result)
+    }
+
+    /// Makes the last write durable.
+    pub(in crate::cluster::world) fn settle(&mut self) {
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
+                if let Some(batch) = disk.in_flight.take() {
+                    disk.keep(&batch);
+                }
+            }
+            LogDisk::Stored(disk) => disk.settle(),
+        }
+    }
+
+    /// Checks whether the task of a write is in progress.
+    pub(in crate::cluster::world) fn is_busy(&self) -> bool {
+        self.write.is_some()
+    }
+
+    /// Checks whether a change of the store has failed in this process.
+    pub(in crate::cluster::world) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Takes the upkeep that the last task has done, with its result.
+    pub(in crate::cluster::world) fn take_upkeep(&mut self) -> Option<(Upkeep, UpkeepResult)> {
+        self.upkeep.take()
+    }
+
+    /// Checks for a fault that is meant for a write of the node.
+    pub(super) fn has_faults(&self) -> bool {
+        (DiskFaults { drops_pages: false, ..self.disk_faults() }) != DiskFaults::default()
+    }
+
+    /// Changes the store, and notes whether that follows a failed change.
+    fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        self.is_misused |= self.has_failed;
+        change(self).inspect_err(|_| self.has_failed = true)
+    }
+}
+
+impl Storage for NodeDisk {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        unreachable!("a process begins with `NodeDisk::open`")
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.change(|own| match &mut own.log {
+            LogDisk::Batches(disk) => disk.begin(batch),
+            LogDisk::Stored(disk) => disk.begin(batch),
+        })
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.read(read),
+            LogDisk::Stored(disk) => disk.store().read(read),
+        }
+    }
+
+    /// A list of batches does nothing, since the batch that refers to the snapshot contains it.
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.stored().map_or(Ok(()), |disk| disk.store().save(snapshot))
+    }
+
+    fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
+        self.stored()?.store().detach_saver()
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        let result = self.change(|own| {
+            let has_faults = own.has_faults();
+            own.stored()
+                .filter(|_| !has_faults)
+                .map_or(Ok(UpkeepResult::Declined), |disk| disk.store().upkeep(task))
+        })?;
+        self.upkeep = Some((task.clone(), result.clone()));
+        Ok(result)
+    }
+
+    fn tidy(&mut self) -> Result<bool, StorageError> {
+        if !self.tidies || self.disk_faults() != DiskFaults::default() {
+            return Ok(false);
+        }
+        self.change(|own| own.stored().map_or(Ok(false), |disk| disk.store().tidy()))
+    }
+
+    fn regains_room(&mut self) -> bool {
+        !self.has_faults() && self.stored().is_some_and(|disk| disk.store().regains_room())
+    }
+
+    fn finish(&mut self) -> Result<(), StorageError> {
+        self.settle();
+        self.change(|own| own.stored().map(StoredDisk::store).map_or(Ok(()), Storage::finish))?;
+        self.settle();
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! Passes the tasks and jobs of a node to a [`Disk`], which has one method for each kind.
+
+use std::collections::VecDeque;
+
+use tokio::time::timeout;
+
+use super::{Completion, Disk, PendingInput};
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::driver::executor::STOP_TIMEOUT;
+use crate::driver::first::first_of;
+use crate::driver::storage_thread::OperationKind;
+use crate::driver::workers::Workers;
+use crate::node::{Input, JobWork, NodeInput, NodeJob, StoreOperation, StoreTask, compat};
+
+pub(crate) struct DiskWorkers<D> {
+    disk: D,
+    node: NodeId,
+    /// Results that need no waiting.
+    ready: VecDeque<NodeInput>,
+    jobs: Vec<PendingInput>,
+}
+
+impl<D> DiskWorkers<D> {
+    pub(crate) fn new(disk: D, node: NodeId) -> DiskWorkers<D> {
+        DiskWorkers { disk, node, ready: VecDeque::new(), jobs: Vec::new() }
+    }
+}
+
+impl<D: Disk> Workers for DiskWorkers<D> {
+    fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
+        let (operation, receipt) = task.open();
+        self.ready.push_back(receipt);
+        match operation {
+            StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
+                self.disk.submit_while_idle(batch)
+            }
+            StoreOperation::Write(batch) => self.disk.submit(batch),
+            StoreOperation::Read { id, read } => self.disk.read(id, read),
+            StoreOperation::Save(snapshot) => self.disk.save(snapshot),
+            StoreOperation::Upkeep(task) => {
+                let (node, result) = (self.node, self.disk.upkeep(task));
+                self.jobs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
+            }
+            StoreOperation::CheckRoom if self.disk.regains_room() => {
+                self.ready.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
+            }
+            StoreOperation::CheckRoom | StoreOperation::Tidy => {}
+            StoreOperation::Finish => self.jobs.clear(),
+        }
+    }
+
+    fn start_job(&mut self, job: NodeJob) {
+        let (work, receipt) = job.open();
+        self.ready.push_back(receipt);
+        match work {
+            JobWork::BuildSnapshot(job) => self.disk.build(job),
+            JobWork::SaveSnapshot(snapshot) => self.disk.save(snapshot),
+            JobWork::Background(job) => self.jobs.push(self.disk.run(job)),
+        }
+    }
+
+    fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
+        let (ready, jobs, completed) = (&mut self.ready, &mut self.jobs, self.disk.completed());
+        async move {
+            if let Some(input) = ready.pop_front() {
+                return input;
+            }
+            tokio::select! {
+                biased;
+                done = completed => into_input(done).into(),
+                input = first_of(jobs) => input.into(),
+            }
+        }
+    }
+
+    fn close(&mut self) -> impl Future<Output = ()> + Send {
+        // The only job after the last task drops the state machine.
+        let (last_job, closed) = (self.jobs.pop(), self.disk.close());
+        let released = async move {
+            if let Some(job) = last_job {
+                let _ = timeout(STOP_TIMEOUT, job).await;
+            }
+        };
+        async move { _ = tokio::join!(biased; released, closed) }
+    }
+}
+
+fn into_input(done: Completion) -> Input {
+    match done {
+        Completion::Written(id, Ok(())) => Input::Written(id),
+        Completion::Written(id, Err(error)) => Input::WriteFailed { id, reason: error.to_string() },
+        Completion::Read(id, Ok(batches)) => Input::Read { id, batches },
+        Completion::Read(id, Err(error)) => Input::ReadFailed { id, reason: error.to_string() },
+        Completion::Saved(Ok(())) => Input::SnapshotSaved,
+        Completion::Saved(Err(error)) => Input::SnapshotFailed { reason: error.to_string() },
+        Completion::Built(state) => Input::SnapshotBuilt(state),
+    }
+}

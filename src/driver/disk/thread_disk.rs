@@ -1,0 +1,201 @@
+//! A [`Disk`] on the threads that the library's own nodes use.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Completion, Disk, PendingInput, PendingUpkeep};
+use crate::application::state_machine::{Frozen, catch_panic};
+use crate::base::id::{ReadId, WriteId};
+use crate::driver::storage_thread::OperationKind;
+use crate::driver::threads::Threads;
+use crate::node::{BackgroundJob, StoreGuard, WriteBatch};
+use crate::partition::log::Read;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::Snapshot;
+use crate::storage::{Storage, StorageError};
+
+/// A [`Disk`] that runs a [`Storage`] on a dedicated thread.
+///
+/// The thread alternates between writes and reads, so that a backlog of reads cannot starve writes, and calls
+/// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
+/// run on their own threads, and those of the state machine share one.
+///
+/// A panic of the store, or an error in anything but a read or a snapshot, fails all later operations. It is first reported as
+/// a failed write, which halts the node. If no write has caused it, that completion has the default ID.
+///
+/// Inside [`run_dedicated`](crate::driver::run_dedicated), the runtime's own thread performs some of the writes.
+pub struct ThreadDisk {
+    threads: Threads<Completion>,
+    shared: Arc<Shared>,
+    has_saver: bool,
+    results: mpsc::UnboundedReceiver<Completion>,
+    /// Result of the check for room that is in progress.
+    room: Option<oneshot::Receiver<bool>>,
+}
+
+struct Shared {
+    guard: StoreGuard,
+    is_failure_reported: AtomicBool,
+    outbox: mpsc::UnboundedSender<Completion>,
+}
+
+impl Shared {
+    /// Performs an operation that is no write, and reports the failure of the store as that of a write.
+    fn perform<T>(&self, operation: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        self.guard.perform(operation).inspect_err(|error| {
+            if !self.is_failure_reported.swap(true, Ordering::Relaxed) {
+                let _ = self.outbox.send(Completion::Written(WriteId::default(), Err(error.clone())));
+            }
+        })
+    }
+}
+
+impl ThreadDisk {
+    /// Moves `storage` to a new thread.
+    ///
+    /// # Errors
+    ///
+    /// If the operating system cannot start a thread.
+    pub fn start(storage: impl Storage + 'static) -> std::io::Result<ThreadDisk> {
+        ThreadDisk::start_boxed(Box::new(storage))
+    }
+
+    fn start_boxed(mut storage: Box<dyn Storage>) -> std::io::Result<ThreadDisk> {
+        let (outbox, results) = mpsc::unbounded_channel();
+        let guard = StoreGuard::default();
+        let has_saver = guard.detach_saver(&mut *storage);
+        let shared =
+            Arc::new(Shared { guard, is_failure_reported: AtomicBool::new(false), outbox: outbox.clone() });
+        let own = Arc::clone(&shared);
+        let tidy = move |storage: &mut dyn Storage| own.perform(|| storage.tidy()) == Ok(true);
+        let threads = Threads::start(storage, outbox, Some(Box::new(tidy)))?;
+        Ok(ThreadDisk { threads, shared, has_saver, results, room: None })
+    }
+
+    fn on_store(
+        &self,
+        kind: OperationKind,
+        run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
+    ) {
+        let shared = Arc::clone(&self.shared);
+        self.threads.on_store(kind, move |storage| run(&shared, storage));
+    }
+
+    /// Queues an operation whose result has a channel of its own. That closes if the store has failed.
+    fn ask<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, result) = oneshot::channel();
+        self.on_store(OperationKind::Other, move |shared, storage| {
+            let _ = sender.send(shared.perform(|| run(storage)).ok()?);
+            None
+        });
+        result
+    }
+
+    fn write(&self, kind: OperationKind, batch: WriteBatch) {
+        self.on_store(kind, move |shared, storage| {
+            let written = shared.guard.perform(|| storage.write(&batch));
+            shared.is_failure_reported.fetch_or(written.is_err(), Ordering::Relaxed);
+            Some(Completion::Written(batch.id, written))
+        });
+    }
+
+    fn in_pool(&mut self, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
+        let shared = Arc::clone(&self.shared);
+        self.threads.run(false, move |_| drop(shared.outbox.send(job(&shared))));
+    }
+
+    fn finish(&self) {
+        self.on_store(OperationKind::Other, |shared, storage| {
+            shared.guard.finish(storage);
+            None
+        });
+    }
+}
+
+impl Drop for ThreadDisk {
+    fn drop(&mut self) {
+        self.finish();
+    }
+}
+
+impl Disk for ThreadDisk {
+    fn submit(&mut self, batch: WriteBatch) {
+        self.write(OperationKind::Write, batch);
+    }
+
+    fn submit_while_idle(&mut self, batch: WriteBatch) {
+        self.write(OperationKind::LoneWrite, batch);
+    }
+
+    fn read(&mut self, id: ReadId, read: Read) {
+        self.on_store(OperationKind::Read, move |shared, storage| {
+            Some(Completion::Read(id, shared.perform(|| Ok(storage.read(&read))).flatten()))
+        });
+    }
+
+    fn save(&mut self, snapshot: Snapshot) {
+        if self.has_saver {
+            return self.in_pool(move |shared| {
+                Completion::Saved(shared.perform(|| Ok(shared.guard.save_beside(&snapshot))).flatten())
+            });
+        }
+        self.on_store(OperationKind::Other, move |shared, storage| {
+            Some(Completion::Saved(shared.perform(|| Ok(storage.save(&snapshot))).flatten()))
+        });
+    }
+
+    fn build(&mut self, job: Frozen) {
+        self.in_pool(|_| match catch_panic(|| job.write()) {
+            Ok(state) => Completion::Built(state),
+            Err(panic) => {
+                let place = "the job that builds a snapshot".to_owned();
+                Completion::Saved(Err(StorageError::Failed {
+                    place,
+                    reason: format!("it panicked: {panic}"),
+                }))
+            }
+        });
+    }
+
+    fn run(&mut self, job: BackgroundJob) -> PendingInput {
+        let (sender, result) = oneshot::channel();
+        let failed = job.failed();
+        self.threads
+            .run(job.uses_state_machine(), move |continues| drop(sender.send(job.run_or_fail(continues))));
+        Box::pin(async move { result.await.unwrap_or(failed) })
+    }
+
+    fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
+        let result = self.ask(move |storage| storage.upkeep(&task));
+        Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
+    }
+
+    fn regains_room(&mut self) -> bool {
+        let last = self.room.as_mut().map(oneshot::Receiver::try_recv);
+        if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
+            self.room = Some(self.ask(|storage| Ok(storage.regains_room())));
+        }
+        last == Some(Ok(true))
+    }
+
+    fn verify_at_next_start(&mut self) {
+        drop(self.ask(|storage| {
+            storage.verify_at_next_start();
+            Ok(())
+        }));
+    }
+
+    async fn completed(&mut self) -> Completion {
+        self.results.recv().await.expect("the disk has a sender")
+    }
+
+    async fn close(&mut self) {
+        self.finish();
+        self.threads.close().await;
+    }
+}

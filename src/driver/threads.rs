@@ -1,0 +1,76 @@
+//! The threads of a node, apart from that of its task.
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::executor::{ExecutorThread, STOP_TIMEOUT};
+use super::pool::Pool;
+use super::storage_thread::{Maintenance, Operation, OperationKind, StorageThread};
+use crate::storage::Storage;
+
+/// The storage thread, whose operations have results of type `T`, and the threads for jobs.
+pub(super) struct Threads<T> {
+    /// `None` once closed, like the pool.
+    store: Option<(StorageThread<T>, oneshot::Receiver<()>)>,
+    /// Thread of the state machine, from its first job on.
+    executor: Option<ExecutorThread>,
+    pool: Option<Pool>,
+}
+
+impl<T: Send + 'static> Threads<T> {
+    pub(super) fn start(
+        storage: Box<dyn Storage>,
+        outbox: mpsc::UnboundedSender<T>,
+        maintenance: Option<Maintenance>,
+    ) -> std::io::Result<Threads<T>> {
+        let pool = Some(Pool::start()?);
+        Ok(Threads { store: Some(StorageThread::start(storage, outbox, maintenance)?), executor: None, pool })
+    }
+
+    /// Queues an operation of the store. It must not panic.
+    pub(super) fn on_store(
+        &self,
+        kind: OperationKind,
+        run: impl FnOnce(&mut dyn Storage) -> Option<T> + Send + 'static,
+    ) {
+        if let Some((thread, _)) = &self.store {
+            thread.send(Operation { kind, run: Box::new(run) });
+        }
+    }
+
+    /// Starts a job. It may end early if its argument returns `false`.
+    pub(super) fn run(
+        &mut self,
+        uses_state_machine: bool,
+        job: impl FnOnce(&mut dyn FnMut() -> bool) + Send + 'static,
+    ) {
+        let Some(pool) = &self.pool else { return };
+        if uses_state_machine {
+            self.executor = self.executor.take().or_else(|| ExecutorThread::start().ok());
+            if let Some(executor) = &self.executor {
+                return executor.run(Box::new(job));
+            }
+        }
+        pool.run(move || job(&mut || true));
+    }
+
+    /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
+    pub(super) async fn close(&mut self) {
+        if let Some((thread, gone)) = self.store.take() {
+            drop(thread);
+            let _ = gone.await;
+        }
+        let (executor, pool) = (self.executor.take(), self.pool.take());
+        let stopped = async {
+            if let Some(executor) = executor {
+                executor.stop().await;
+            }
+            if let Some(pool) = pool {
+                pool.stop().await;
+            }
+        };
+        if timeout(STOP_TIMEOUT, stopped).await.is_err() {
+            tracing::warn!("the node stops while its state machine is still in a call");
+        }
+    }
+}

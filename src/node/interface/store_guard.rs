@@ -1,0 +1,66 @@
+//! What all operations of one store share: its first final error, and its saver of snapshots.
+
+use core::fmt;
+use std::sync::{Mutex, OnceLock};
+
+use super::storage::{SnapshotSaver, Storage, StorageError};
+use crate::application::state_machine::catch_panic;
+use crate::base::primitives::lock;
+use crate::raft::Snapshot;
+
+/// Keeps every operation away from a store that has failed, including those that were queued before.
+#[derive(Default)]
+pub(crate) struct StoreGuard {
+    failure: OnceLock<StorageError>,
+    /// Whether the store has offered a saver, once it was asked.
+    has_saver: OnceLock<bool>,
+    /// `None` again after the store was closed.
+    saver: Mutex<Option<Box<dyn SnapshotSaver>>>,
+}
+
+impl StoreGuard {
+    /// Performs an operation, unless the store has failed. Its error or panic is final.
+    pub(crate) fn perform<T>(
+        &self,
+        operation: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        if let Some(error) = self.failure.get() {
+            return Err(error.clone());
+        }
+        let result =
+            catch_panic(operation).unwrap_or_else(|panic| Err(failed(format!("it panicked: {panic}"))));
+        result.map_err(|error| self.failure.get_or_init(|| error).clone())
+    }
+
+    /// Takes the saver of the store at the first call. Returns whether there is one.
+    pub(crate) fn detach_saver(&self, storage: &mut (impl Storage + ?Sized)) -> bool {
+        *self.has_saver.get_or_init(|| {
+            let mut saver = lock(&self.saver);
+            *saver = storage.detach_saver();
+            saver.is_some()
+        })
+    }
+
+    /// Saves a snapshot with the detached saver.
+    pub(crate) fn save_beside(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        lock(&self.saver).as_mut().ok_or_else(|| failed("it is closed".to_owned()))?.save(snapshot)
+    }
+
+    /// Waits for a save in progress, and closes the store.
+    pub(crate) fn finish(&self, storage: &mut (impl Storage + ?Sized)) {
+        drop(lock(&self.saver).take());
+        if let Err(error) = self.perform(|| storage.finish()) {
+            tracing::warn!("the store was not closed cleanly: {error}");
+        }
+    }
+}
+
+fn failed(reason: String) -> StorageError {
+    StorageError::Failed { place: "the store".to_owned(), reason }
+}
+
+impl fmt::Debug for StoreGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreGuard").field("failure", &self.failure).finish_non_exhaustive()
+    }
+}

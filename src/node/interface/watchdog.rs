@@ -1,0 +1,167 @@
+//! Detects the violations of a driver's duties that a node can see. `docs/develop/custom-driver.md` numbers the duties.
+//!
+//! The node reports the first violation of each duty, and continues as well as it can.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::receipt::{Findings, Origin, Receipt, WorkKind};
+use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::node::Event;
+use crate::node::compat::ids::is_reserved;
+
+/// Number of readings of the wall clock, 10 s apart, after which a result is overdue. A pause counts as only one.
+const PATIENCE: u8 = 4;
+
+/// A duty, with its number in the guide.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Duty {
+    DialedConnections,
+    RequestIds,
+    OrderOfTasks,
+    Results,
+}
+
+impl Duty {
+    fn number(self) -> u8 {
+        match self {
+            Duty::DialedConnections => 4,
+            Duty::RequestIds => 6,
+            Duty::OrderOfTasks => 8,
+            Duty::Results => 9,
+        }
+    }
+}
+
+/// A task or a job without a result.
+#[derive(Debug)]
+struct Outstanding {
+    number: u64,
+    kind: WorkKind,
+    /// Consecutive readings of the wall clock at which the driver ran nothing of this kind.
+    idle_readings: u8,
+}
+
+#[derive(Debug)]
+pub(super) struct Watchdog {
+    origin: Arc<Origin>,
+    last_number: u64,
+    /// In the order of their numbers.
+    outstanding: VecDeque<Outstanding>,
+    unanswered_readings: u8,
+    pending_requests: BTreeSet<RequestId>,
+    /// Addresses stay after a `HangUp`, because the driver may have queued their state before.
+    dialed: BTreeSet<PeerName>,
+    violated: BTreeSet<Duty>,
+    reports: VecDeque<Event>,
+}
+
+impl Watchdog {
+    pub(super) fn new(node: NodeId, peers: BTreeSet<PeerName>) -> Watchdog {
+        Watchdog {
+            origin: Arc::new(Origin::new(node)),
+            last_number: 0,
+            outstanding: VecDeque::new(),
+            unanswered_readings: 0,
+            pending_requests: BTreeSet::new(),
+            dialed: peers,
+            violated: BTreeSet::new(),
+            reports: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn poll(&mut self) -> Option<Event> {
+        self.reports.pop_front()
+    }
+
+    /// Returns the receipt for a new task or job.
+    pub(super) fn issue(&mut self, kind: WorkKind) -> Receipt {
+        self.last_number += 1;
+        let number = self.last_number;
+        self.outstanding.push_back(Outstanding { number, kind, idle_readings: 0 });
+        Receipt { origin: Arc::clone(&self.origin), number, kind, findings: Findings::default() }
+    }
+
+    pub(super) fn has_issued(&self, receipt: &Receipt) -> bool {
+        Arc::ptr_eq(&receipt.origin, &self.origin)
+    }
+
+    /// Notes a result. Returns `false` if it is that of another node, or of an earlier start.
+    pub(super) fn accept(&mut self, receipt: &Receipt) -> bool {
+        if !self.has_issued(receipt) {
+            let node = receipt.origin.node;
+            self.report(
+                Duty::Results,
+                format!("it has passed a result that belongs to another start of node {node}"),
+            );
+            return false;
+        }
+        if let Ok(place) = self.outstanding.binary_search_by_key(&receipt.number, |work| work.number) {
+            self.outstanding.remove(place);
+        }
+        if receipt.findings.is_out_of_order {
+            self.report(
+                Duty::OrderOfTasks,
+                "it has run a task of the store before an earlier one".to_owned(),
+            );
+        }
+        true
+    }
+
+    /// Notes that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
+    pub(super) fn note_reading(&mut self) {
+        let mut overdue = (self.unanswered_readings + 1 >= PATIENCE).then_some("`ReadWallClock`");
+        self.unanswered_readings = (self.unanswered_readings + 1).min(PATIENCE);
+        for work in &mut self.outstanding {
+            let is_idle = !self.origin.is_running(work.kind);
+            work.idle_readings = if is_idle { work.idle_readings.saturating_add(1) } else { 0 };
+            if work.idle_readings >= PATIENCE {
+                overdue = Some(match work.kind {
+                    WorkKind::Task => "a task of the store",
+                    WorkKind::Job => "a job",
+                });
+            }
+        }
+        if let Some(work) = overdue {
+            self.report(Duty::Results, format!("{work} has had no result for 30 s, and is not running"));
+        }
+    }
+
+    pub(super) fn note_wall_clock(&mut self) {
+        self.unanswered_readings = 0;
+    }
+
+    pub(super) fn note_dial(&mut self, name: &PeerName) {
+        self.dialed.insert(name.clone());
+    }
+
+    pub(super) fn note_link(&mut self, name: &PeerName) {
+        if !self.dialed.contains(name) {
+            self.report(
+                Duty::DialedConnections,
+                format!("it has passed `link` for {name}, which the node has not dialed"),
+            );
+        }
+    }
+
+    pub(super) fn note_request(&mut self, id: RequestId) {
+        if is_reserved(id) {
+            self.report(Duty::RequestIds, format!("the request ID {} is not below 2^63", id.value()));
+        } else if !self.pending_requests.insert(id) {
+            self.report(Duty::RequestIds, format!("two pending requests have the ID {}", id.value()));
+        }
+    }
+
+    pub(super) fn note_reply(&mut self, id: RequestId) {
+        self.pending_requests.remove(&id);
+    }
+
+    fn report(&mut self, duty: Duty, what: String) {
+        if self.violated.insert(duty) {
+            let duty = duty.number();
+            let reason =
+                format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {what}");
+            self.reports.push_back(Event::DutyViolated { duty, reason });
+        }
+    }
+}
