@@ -8,7 +8,7 @@
 //! network is a queue, each disk is a value and the clock is a number, so the loop never blocks and every run is the same.
 //! The client is a sans-IO machine too: it finds the leader and decides when to retry.
 //!
-//! `tcp_node.rs` drives a node with real sockets and a real file.
+//! `tcp_node.rs` drives a node with real sockets and real files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,14 +1,16 @@
-//! A sans-IO node over TCP, with one file as its disk. It uses threads and the standard library, and no async runtime.
+//! A sans-IO node over TCP, on the segment log. It uses threads and the standard library, and no async runtime.
+//! It needs only the feature `storage`.
 //!
 //! Start three processes, each in its own terminal:
 //!
 //! ```text
-//! cargo run --example tcp_node -- 1 node1.log 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
-//! cargo run --example tcp_node -- 2 node2.log 127.0.0.1:7002 127.0.0.1:7001 127.0.0.1:7003
-//! cargo run --example tcp_node -- 3 node3.log 127.0.0.1:7003 127.0.0.1:7001 127.0.0.1:7002
+//! cargo run --example tcp_node -- 1 node1 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
+//! cargo run --example tcp_node -- 2 node2 127.0.0.1:7002 127.0.0.1:7001 127.0.0.1:7003
+//! cargo run --example tcp_node -- 3 node3 127.0.0.1:7003 127.0.0.1:7001 127.0.0.1:7002
 //! ```
 //!
 //! Type `put KEY VALUE` on the leader, or `get KEY` on any node. Acknowledged writes survive SIGKILL of all processes.
+//! `create TOPIC` on the leader creates a topic, for `produce TOPIC VALUE` and `consume TOPIC` on any node.
 //! `sleep MILLISECONDS` keeps the state machines of all nodes busy, which causes no election. `quit` shuts a node
 //! down gracefully. Clients connect to the same port as peers, and can also use watches and locks.
 //!
@@ -17,11 +19,10 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
@@ -29,18 +30,22 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
-use rivven_cluster::id::{NodeId, PeerName, RequestId};
+use rivven_cluster::id::{NodeId, Offset, PartitionId, PeerName, RequestId};
 use rivven_cluster::kv::{Answer, Command, WithMap};
 use rivven_cluster::proto::machine::Machine;
-use rivven_cluster::proto::node::{Caller, Config, LinkState, Peer, Reply, Request};
-use rivven_cluster::proto::node::{Durable, Storage, StorageError, StoreTask, WriteBatch};
-use rivven_cluster::proto::node::{NodeInput, NodeJob, NodeMachine, NodeOutput};
+use rivven_cluster::proto::node::{Caller, Config, LinkState, Partitioning, Peer, Reply, Request};
+use rivven_cluster::proto::node::{NodeInput, NodeJob, NodeMachine, NodeOutput, StoreTask};
 use rivven_cluster::proto::node::{OpaqueMessage, OpaqueReply, OpaqueRequest};
-use rivven_cluster::proto::partition::{log, replica::io::Batch};
+use rivven_cluster::proto::partition::metadata::{Metadata, Recovery, TopicSpec};
+use rivven_cluster::proto::partition::records::{self, Record};
+use rivven_cluster::proto::partition::replica::io::Acks;
+use rivven_cluster::proto::partition::replicas::io::{self as partition, Consume, PartitionRequest, Produce};
+use rivven_cluster::proto::partition::retention::Retention;
 use rivven_cluster::proto::time::{Instant, WallSeconds};
 use rivven_cluster::proto::wire::{FRAME_BYTES_MAX, codec};
-use rivven_cluster::proto::{raft::Snapshot, rng::Seed, session::Proposal};
+use rivven_cluster::proto::{rng::Seed, session::Proposal};
 use rivven_cluster::state_machine::Context;
+use rivven_cluster::storage::{self, Owner};
 use rivven_cluster::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +66,7 @@ enum Arrival {
 }
 
 type Inbox = SyncSender<Arrival>;
+type Fallible<T> = Result<T, Box<dyn Error>>;
 
 /// A state machine whose commands take as many milliseconds as they say. It runs beside the key-value store.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -80,13 +86,12 @@ impl Replicated for Sleeper {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the outputs of later releases")]
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Fallible<()> {
     let (config, path) = read_arguments()?;
     let id = config.id;
     let (inbox, arrivals) = mpsc::sync_channel(QUEUE);
     listen(TcpListener::bind(config.address.as_str())?, id, inbox.clone());
-    let mut storage = FileStorage::open(path)?;
-    let durable = storage.recover()?;
+    let (mut storage, durable) = storage::open(&path, &Owner { cluster: "example".parse()?, node: id })?;
     let (store, store_thread) = start_worker(inbox.clone(), move |task: StoreTask| task.run(&mut storage));
     let (executor, _) = start_worker(inbox.clone(), |job: NodeJob| {
         let began = std::time::Instant::now();
@@ -144,15 +149,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(result?)
 }
 
-/// Returns the configuration of the node, and the path of its file.
-fn read_arguments() -> Result<(Config, PathBuf), Box<dyn Error>> {
+/// Returns the configuration of the node, and its data directory.
+fn read_arguments() -> Fallible<(Config, PathBuf)> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [id, path, address, peers @ ..] = arguments.as_slice() else {
-        return Err("usage: tcp_node ID FILE ADDRESS [PEER]...".into());
+        return Err("usage: tcp_node ID DIRECTORY ADDRESS [PEER]...".into());
     };
     let id = NodeId::new(id.parse()?).ok_or("node IDs start at 1")?;
     let peers = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?;
-    Ok((Config::new(id, address.parse()?, peers), std::path::absolute(path)?))
+    let mut config = Config::new(id, address.parse()?, peers);
+    config.partitioning = Some(Partitioning::default());
+    Ok((config, path.into()))
 }
 
 /// Starts a thread that runs one task after the other, and passes each result to the node.
@@ -180,46 +187,90 @@ fn ask(inbox: &Inbox, request: OpaqueRequest) -> io::Result<OpaqueReply> {
     reply.recv().map_err(io::Error::other)
 }
 
-/// Turns each line of the standard input into a request, and prints the reply.
+/// Carries out each line of the standard input, and prints the result.
 fn read_commands(inbox: Inbox) {
     thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
-            if line == "quit" {
-                _ = inbox.send(Arrival::Input(NodeInput::leave()));
-                continue;
-            }
-            match parse(&line).map(|request| ask(&inbox, request.into())) {
-                Some(Ok(reply)) => println!("{}", describe(reply.into())),
-                Some(Err(_)) => return,
-                None => eprintln!("expected `put KEY VALUE`, `get KEY`, `sleep MILLISECONDS` or `quit`"),
-            }
+            println!("{}", carry_out(&inbox, &line).unwrap_or_else(|error| format!("error: {error}")));
         }
     });
 }
 
-fn parse(line: &str) -> Option<Request> {
-    let command = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
-        ["get", key] => return Some(Request::Query { query: key.to_owned().into() }),
+fn carry_out(inbox: &Inbox, line: &str) -> Fallible<String> {
+    let propose = |command| Request::Propose(Proposal::Command(command));
+    let request = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+        ["get", key] => Request::Query { query: key.to_owned().into() },
         ["put", key, value] => {
-            Command::Put { key: key.to_owned().into(), value: value.to_owned().into() }.encode()
+            propose(Command::Put { key: key.to_owned().into(), value: value.to_owned().into() }.encode())
         }
-        ["sleep", millis] => Typed::<Sleeper>::command(&millis.parse().ok()?),
-        _ => return None,
+        ["sleep", millis] => propose(Typed::<Sleeper>::command(&millis.parse()?)),
+        ["create", topic] => {
+            let (recovery, retention) = (Recovery::default(), Retention::default());
+            let spec = TopicSpec { name: topic.to_owned(), replicas: 3, min_in_sync: 2, recovery, retention };
+            Request::create_topic(&metadata(inbox)?, spec, 1)?
+        }
+        ["produce", topic, value] => {
+            let records = records::encode(&[Record { key: None, value: value.to_owned().into() }]);
+            // With a stamp from `proto::client::Stamps`, the batch could be retried without a duplicate.
+            let produce = Produce { acks: Acks::All, timeout: TIMEOUT / 2, count: 1, stamp: None, records };
+            return ask_partition(inbox, topic, PartitionRequest::Produce(produce));
+        }
+        ["consume", topic] => {
+            let consume =
+                Consume { from: Offset::new(0), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
+            return ask_partition(inbox, topic, PartitionRequest::Consume(consume));
+        }
+        ["quit"] => {
+            _ = inbox.send(Arrival::Input(NodeInput::leave()));
+            return Ok("leaving".to_owned());
+        }
+        _ => return Err("expected `put`, `get`, `create`, `produce`, `consume`, `sleep` or `quit`".into()),
     };
-    Some(Request::Propose(Proposal::Command(command)))
+    describe(ask(inbox, request.into())?.into())
+}
+
+fn metadata(inbox: &Inbox) -> Fallible<Metadata> {
+    let reply = Reply::from(ask(inbox, Request::Metadata.into())?);
+    Ok(reply.metadata().ok_or("the node knows no leader")?.1)
+}
+
+/// Sends a request to the leader of a topic's first partition, as a client.
+fn ask_partition(inbox: &Inbox, topic: &str, ask: PartitionRequest) -> Fallible<String> {
+    let metadata = metadata(inbox)?;
+    let partition = PartitionId { topic: metadata.topic_named(topic).ok_or("no such topic")?.0, number: 0 };
+    let state = metadata.partition(partition).ok_or("no such partition")?;
+    let leader = state.leader.and_then(|node| metadata.node(node)).ok_or("the partition has no leader")?;
+    let mut stream = TcpStream::connect(leader.address.as_str())?;
+    greet(&stream, None)?;
+    let request = Request::Ask { partition, epoch: Some(state.leader_epoch), ask };
+    stream.write_all(&frame(&OpaqueRequest::from(request)))?;
+    describe(OpaqueReply::decode(&read_frame(&stream)?)?.into())
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other requests")]
-fn describe(reply: Reply) -> String {
-    match reply {
+fn describe(reply: Reply) -> Fallible<String> {
+    Ok(match reply {
         Reply::Done { at, .. } => format!("committed at index {}", at.index),
+        Reply::Ordered { answer, .. } => format!("committed: {:?}", (*answer)?),
         Reply::Answer { answer, .. } => match Answer::decode(&answer) {
             Ok(Answer::Value(Some(value))) => format!("value: {}", String::from_utf8_lossy(&value)),
             _ => "no value".to_owned(),
         },
-        Reply::Rejected(rejection) => format!("error: {rejection}"),
-        _ => "error: the outcome is unknown".to_owned(),
-    }
+        Reply::Told(answer) => match answer? {
+            partition::Answer::Consumed { batches, .. } => {
+                let mut values = Vec::new();
+                for batch in batches {
+                    values.extend(
+                        records::decode(&batch.records, batch.count)?.into_iter().map(|record| record.value),
+                    );
+                }
+                format!("records: {values:?}")
+            }
+            other => format!("{other:?}"),
+        },
+        Reply::Rejected(rejection) => return Err(rejection.to_string().into()),
+        _ => return Err("the outcome is unknown".into()),
+    })
 }
 
 // The network. A node sends messages on the connections that it has dialed, and receives on those that it has accepted.
@@ -255,7 +306,7 @@ fn dial(name: PeerName, own: NodeId, inbox: Inbox) -> Link {
         };
         let connect = || {
             let stream = TcpStream::connect(name.as_str())?;
-            let node = greet(&stream, own)?.ok_or(ErrorKind::InvalidData)?;
+            let node = greet(&stream, Some(own))?.ok_or(ErrorKind::InvalidData)?;
             report(node.value(), LinkState::Up { node });
             transmit(&stream, &messages)
         };
@@ -291,10 +342,10 @@ fn listen(listener: TcpListener, own: NodeId, inbox: Inbox) {
 }
 
 fn receive(stream: &TcpStream, own: NodeId, inbox: &Inbox) -> io::Result<()> {
-    let Some(from) = greet(stream, own)? else { return serve_client(stream, inbox) };
+    let Some(from) = greet(stream, Some(own))? else { return serve_client(stream, inbox) };
     let mut reader = BufReader::new(stream);
     loop {
-        let body = read_frame(&mut reader, FRAME_BYTES_MAX)?;
+        let body = read_frame(&mut reader)?;
         if let Some(message) = codec::decode(&body).map_err(io::Error::other)? {
             _ = inbox.send(Arrival::Input(NodeInput::message(from, message)));
         }
@@ -304,118 +355,32 @@ fn receive(stream: &TcpStream, own: NodeId, inbox: &Inbox) -> io::Result<()> {
 /// Replies to one request after the other. A client opens another connection for each concurrent request.
 fn serve_client(mut stream: &TcpStream, inbox: &Inbox) -> io::Result<()> {
     loop {
-        let request =
-            OpaqueRequest::decode(&read_frame(stream, FRAME_BYTES_MAX)?).map_err(io::Error::other)?;
+        let request = OpaqueRequest::decode(&read_frame(stream)?).map_err(io::Error::other)?;
         stream.write_all(&frame(&ask(inbox, request)?))?;
     }
 }
 
 /// Exchanges node IDs, because messages do not name their sender. With TLS, take the ID from the certificate instead.
-fn greet(mut stream: &TcpStream, own: NodeId) -> io::Result<Option<NodeId>> {
+fn greet(mut stream: &TcpStream, own: Option<NodeId>) -> io::Result<Option<NodeId>> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    stream.write_all(&frame(&Some(own)))?;
-    codec::decode(&read_frame(stream, FRAME_BYTES_MAX)?).map_err(io::Error::other)
+    stream.write_all(&frame(&own))?;
+    codec::decode(&read_frame(stream)?).map_err(io::Error::other)
 }
 
-// The disk. The file is a sequence of write batches.
-
-struct FileStorage {
-    path: PathBuf,
-    file: File,
-    /// The result of all batches in the file.
-    state: Durable,
-    _lock: File,
-}
-
-impl FileStorage {
-    fn open(path: PathBuf) -> io::Result<FileStorage> {
-        // A second process would replace the file, and this one would keep writing to the unlinked copy.
-        let lock = File::create(path.with_added_extension("lock"))?;
-        lock.try_lock()
-            .map_err(|error| io::Error::other(format!("{} is in use: {error}", path.display())))?;
-        let state = recover(&path)?;
-        // Rewriting drops a torn tail, and syncs data that the previous process left only in the page cache.
-        let file = rewrite(&path, &state)?;
-        Ok(FileStorage { path, file, state, _lock: lock })
-    }
-
-    fn failure(&self, reason: impl ToString) -> StorageError {
-        StorageError::Failed { place: self.path.display().to_string(), reason: reason.to_string() }
-    }
-}
-
-impl Storage for FileStorage {
-    fn recover(&mut self) -> Result<Durable, StorageError> {
-        Ok(self.state.clone())
-    }
-
-    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.state.apply(batch);
-        let synced = if batch.snapshot.is_some() || batch.compact.is_some() {
-            rewrite(&self.path, &self.state).map(|compacted| self.file = compacted)
-        } else {
-            self.file.write_all(&frame(batch)).and_then(|()| self.file.sync_data())
-        };
-        synced.map_err(|error| self.failure(error))
-    }
-
-    fn read(&mut self, _read: &log::Read) -> Result<Vec<Batch>, StorageError> {
-        Err(self.failure("it keeps no records, because partitions are off"))
-    }
-
-    /// Does nothing, because a later batch contains the snapshot, and this store writes whole batches.
-    fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
-        Ok(())
-    }
-}
-
-fn recover(path: &Path) -> io::Result<Durable> {
-    let bytes = if path.try_exists()? { fs::read(path)? } else { Vec::new() };
-    let frame_at = |offset: usize| read_frame(&bytes[offset..], bytes.len() - offset);
-    let (mut durable, mut offset) = (Durable::default(), 0);
-    while let Ok(body) = frame_at(offset) {
-        // A batch can exceed the size limit of `codec::decode`.
-        durable.apply(&codec::decode_state(&body).map_err(io::Error::other)?);
-        offset += HEADER_BYTES + body.len();
-    }
-    // A crash can tear only the last batch that was appended. Anything else means that synced data is lost. Damage to the
-    // last batch looks like a torn write here; the built-in store tells them apart by appending an empty record when idle.
-    if (offset == 0 && !bytes.is_empty()) || (offset..bytes.len()).any(|later| frame_at(later).is_ok()) {
-        return Err(io::Error::other(format!("{} is damaged at byte {offset}", path.display())));
-    }
-    Ok(durable)
-}
-
-/// Atomically replaces the file with a single batch that holds the whole state.
-fn rewrite(path: &Path, state: &Durable) -> io::Result<File> {
-    let Durable { boot, standing, snapshot, entries, hard_state, .. } = state.clone();
-    let (boot, standing, hard_state) = (Some(boot), Some(standing), Some(hard_state));
-    let batch = WriteBatch { boot, standing, snapshot, entries, hard_state, ..WriteBatch::default() };
-    let temporary = path.with_added_extension("new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(&frame(&batch))?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    File::open(path.parent().expect("the path is absolute"))?.sync_all()?;
-    Ok(file)
-}
-
-// Frames, on the network and on the disk: the length of the body, its checksum, and the body.
-
-const HEADER_BYTES: usize = 16;
+// Frames: the length of the body, its checksum, and the body.
 
 fn frame(value: &impl Serialize) -> Vec<u8> {
     let body = codec::encode(value);
     [&body.len().to_le_bytes()[..], &checksum(&body), &body].concat()
 }
 
-fn read_frame(mut reader: impl Read, length_max: usize) -> io::Result<Vec<u8>> {
+fn read_frame(mut reader: impl Read) -> io::Result<Vec<u8>> {
     let mut header = [[0; 8]; 2];
     reader.read_exact(header.as_flattened_mut())?;
     let length = usize::from_le_bytes(header[0]);
-    if length > length_max {
+    if length > FRAME_BYTES_MAX {
         return Err(ErrorKind::InvalidData.into());
     }
     let mut body = vec![0; length];

@@ -80,7 +80,7 @@ pub mod examples {
         one_active, "rust", "A service with one active instance, and its failover.";
         swim_node, "no_run", "Membership between processes, over QUIC.";
         own_loop, "rust", "Three sans-IO nodes in one loop, without sockets.";
-        tcp_node, "no_run", "A sans-IO node over TCP, with a file as its disk.";
+        tcp_node, "no_run", "A sans-IO node over TCP, on the segment log, with a topic.";
         udp_swim, "no_run", "Sans-IO membership over UDP.";
     }
 }

@@ -44,7 +44,8 @@
 //! | Feature | Adds |
 //! |---|---|
 //! | none | [`proto`], [`state_machine`], [`kv`] and [`id`]: no IO and no async runtime |
-//! | `driver-core` | [`driver`]: the tokio task that runs a node, and the segment log |
+//! | `storage` | [`storage`]: the segment log and backups, still without an async runtime |
+//! | `driver-core` | `storage`, plus [`driver`]: the tokio task that runs a node |
 //! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`], the clients and [`testing`] |
 //! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
 //! | `quic-aws-lc-rs`, `config-aws-lc-rs` | `quic-core` and `config` with aws-lc-rs in place of ring |
@@ -102,8 +103,8 @@ pub mod guide;
 pub mod proto;
 #[cfg(feature = "quic-base")]
 pub mod quic;
-#[cfg(feature = "driver-core")]
-mod storage;
+#[cfg(feature = "storage")]
+pub mod storage;
 #[cfg(feature = "quic-base")]
 pub mod testing;
 

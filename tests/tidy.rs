@@ -6,6 +6,7 @@
 //! * Only `node::compat` knows a carrier, and the parts of a node never see a released input.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
+//! * The drivers use only the documented interface of a node, and few items are hidden.
 //! * Each file begins with a description of its purpose.
 //! * Each mutant still applies.
 //! * `.ci/run` runs every test target, and the hosted workflows run each of its stages.
@@ -20,7 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "src",
         "base < application raft swim partition formation < cluster_state < node < wire < flight \
-         < storage < client driver < quic < config testing < bin proto guide",
+         < client < storage < driver < quic < config testing < bin proto guide",
     ),
     ("sim/src", "printing < kit < cluster < application components < cli guide released"),
 ];
@@ -402,6 +403,88 @@ fn only_the_translating_module_knows_a_carrier() {
     }
     complain(&complaints);
     assert_eq!(found, CARRIERS.iter().collect(), "the list of carriers is out of date");
+}
+
+/// Returns the attributes and comments above a line.
+fn preamble<'a>(lines: &'a [&'a str], index: usize) -> impl Iterator<Item = &'a str> {
+    let above = lines[..index].iter().rev().map(|line| line.trim_start());
+    above.take_while(|line| line.starts_with("#[") || line.starts_with("///"))
+}
+
+/// Returns the methods of the sans-IO interface that a custom driver cannot use, each with whether it only reads.
+fn private_doors() -> BTreeMap<String, bool> {
+    let types = [" Node<", " NodeMachine<", " NodeInput ", " NodeJob ", " StoreTask ", " Input "];
+    let (mut doors, mut documented) = (BTreeMap::new(), BTreeSet::new());
+    for (_, text) in all_sources().iter().filter(|(path, _)| part_of(path).as_deref() == Some("node")) {
+        let (lines, mut is_interface) = (Vec::from_iter(text.lines()), false);
+        for (index, line) in lines.iter().enumerate() {
+            if line.starts_with("impl") {
+                let is_for_tests = preamble(&lines, index).any(|line| line == "#[cfg(test)]");
+                is_interface = !is_for_tests && types.iter().any(|name| line.contains(name));
+            }
+            let method = line.strip_prefix("    pub fn ").or_else(|| line.strip_prefix("    pub(crate) fn "));
+            let Some(method) = method.filter(|_| is_interface) else { continue };
+            let name = method.split(['(', '<']).next().unwrap_or_default().to_owned();
+            if line.contains("pub(crate)") || preamble(&lines, index).any(|line| line == "#[doc(hidden)]") {
+                doors.insert(name, method.contains("(&self"));
+            } else {
+                documented.insert(name);
+            }
+        }
+    }
+    doors.retain(|name, _| !documented.contains(name));
+    doors
+}
+
+#[test]
+fn drivers_use_only_the_documented_interface() {
+    // Neither drives a node: one translates for the released trait `Disk`, and the other is the checker of images.
+    let exceptions = [("src/driver/disk/adapter.rs", "open_for_disk"), ("pure/process.rs", "replace_node")];
+    let doors = private_doors();
+    assert!(exceptions.iter().all(|(_, name)| doors.get(*name) == Some(&false)), "{doors:?}");
+    let mut complaints = Vec::new();
+    for (path, text) in all_sources().iter().filter(|(path, _)| !is_test(path)) {
+        let path = path.strip_prefix(root()).unwrap();
+        let is_world = path.starts_with("sim/src/cluster/world/pure");
+        if !is_world && !path.starts_with("src/driver") && !path.ends_with("quic/node/embedded.rs") {
+            continue;
+        }
+        // The checkers of the world may look at anything.
+        for (name, _) in doors.iter().filter(|(_, only_reads)| !(is_world && **only_reads)) {
+            let is_call =
+                |line: &str| line.contains(&format!(".{name}(")) || line.contains(&format!("::{name}"));
+            let is_excepted = exceptions.iter().any(|(file, door)| path.ends_with(file) && door == name);
+            for (number, _) in code(text).filter(|(_, line)| is_call(line) && !is_excepted) {
+                complaints.push(format!(
+                    "{}:{number}: `{name}` is private; move the work into the node",
+                    path.display()
+                ));
+            }
+        }
+    }
+    complain(&complaints);
+}
+
+/// Deprecated names do not count, nor do the second paths of documented items, which `cfg_attr` hides.
+#[test]
+fn few_items_are_hidden() {
+    let mut hidden = Vec::new();
+    for (path, text) in
+        all_sources().iter().filter(|(path, _)| part_of(path).is_some() && !path.ends_with("renamed.rs"))
+    {
+        let lines = Vec::from_iter(text.lines());
+        for index in (0..lines.len()).filter(|index| lines[*index].trim() == "#[doc(hidden)]") {
+            let below =
+                lines[index..].iter().map(|line| line.trim()).take_while(|line| line.starts_with("#["));
+            if !below
+                .chain(preamble(&lines, index))
+                .any(|line| line.starts_with("#[") && line.contains("deprecated"))
+            {
+                hidden.push(format!("{}:{}", path.display(), index + 1));
+            }
+        }
+    }
+    assert!((1..=50).contains(&hidden.len()), "make one of these {} private: {hidden:#?}", hidden.len());
 }
 
 #[test]

@@ -108,7 +108,6 @@ pub(crate) fn encode_exactly<T: Serialize>(value: &T) -> Bytes {
 /// # Panics
 ///
 /// As [`encode`].
-#[doc(hidden)]
 pub fn encoded_length<T: Serialize>(value: &T) -> usize {
     let mut measured = SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut measured, FORMAT)

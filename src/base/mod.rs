@@ -3,6 +3,8 @@
 pub mod codec;
 pub mod effort;
 pub(crate) mod fair;
+#[cfg(feature = "storage")]
+pub(crate) mod first;
 pub(crate) mod flow;
 pub mod id;
 pub mod knobs;

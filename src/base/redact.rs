@@ -7,7 +7,7 @@
 //! An error is redacted when it is created, so that its fields, `Display` and `Debug` are equally safe.
 
 use core::ops::Range;
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 use std::path::{Path, PathBuf};
 
 /// Text that stands for a key, or for a PEM section that may be one.
@@ -25,7 +25,7 @@ pub fn redact(text: &str) -> String {
 }
 
 /// Returns the path that an error may quote.
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 pub(crate) fn redact_path(path: &Path) -> PathBuf {
     let text = path.to_string_lossy();
     let redacted = redact(&text);

@@ -54,7 +54,7 @@ pub use self::position::{Discontinuity, RecordPosition};
 pub use self::reader::{Consumed, StartAt};
 
 // These are documented in `proto::client`.
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub use self::{
     call::{Call, Failure, Next},
     group::{Group, GroupInput, GroupKeys, GroupOutput},

@@ -66,7 +66,6 @@ impl NodeFile {
 
     /// Returns a warning for each file of a node directory that lacks the comment which prevents a second bootstrap.
     #[must_use]
-    #[doc(hidden)]
     pub fn missing_comments(&self) -> Vec<String> {
         if !self.is_in_folder() {
             return Vec::new();

@@ -277,41 +277,31 @@ fn at(path: &Path, error: &io::Error) -> BackupError {
 }
 
 impl NodeFile {
-    /// Checks that no member which this node knows still reaches a quorum. `durable` is the state of this node.
+    /// Checks that a recovery of this node creates no second cluster beside a running one. `durable` is the state of this node.
+    ///
+    /// No member that it knows may still reach a quorum. An independent copy only needs an address of its own.
     ///
     /// # Errors
     ///
-    /// [`OfflineError::HasQuorum`] if one does, or another error if one refuses this node or the certificates cannot be read.
+    /// [`OfflineError`] if that is not so, if a member refuses this node, or if the certificates cannot be read.
     #[doc(hidden)]
-    pub fn check_quorum_is_lost(
+    pub fn check_recovery(
         &self,
         durable: &Durable,
         recovery: &ForcedRecovery,
+        is_independent: bool,
     ) -> Result<(), OfflineError> {
         let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
         // If this directory is a copy, the original answers at its own address.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
+        if is_independent {
+            return check_addresses(addresses, true, &credentials, &self.runnable.advertise_address);
+        }
         let found = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
             None => Some(OfflineError::RefusedByMember(address)),
         });
         found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
-    }
-
-    /// Checks that this copy of a node has an address of its own, so that it can become an independent cluster.
-    ///
-    /// # Errors
-    ///
-    /// [`OfflineError`] if a node answers at that address, or if it is that of a member whose cluster still runs.
-    #[doc(hidden)]
-    pub fn check_address_is_free(
-        &self,
-        durable: &Durable,
-        recovery: &ForcedRecovery,
-    ) -> Result<(), OfflineError> {
-        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
-        let members = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
-        check_addresses(members, true, &credentials, &self.runnable.advertise_address)
     }
 
     /// Stores the lineage after a recovery, and forgets the addresses of the former members.

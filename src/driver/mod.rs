@@ -37,7 +37,6 @@ pub(crate) mod disk;
 mod error;
 pub(crate) mod event_loop;
 mod executor;
-mod first;
 mod handle;
 mod log;
 pub mod meter;
@@ -71,18 +70,17 @@ pub use self::observer::Observer;
 pub use self::runtime::run_dedicated;
 pub use self::transport::{Dropped, Transport};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::{clock::is_clock_paused, executor::run_blocking, first::first_of};
-pub use crate::storage::folder::{Bytes as FileBytes, Folder, SystemFolder};
-pub use crate::storage::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
+pub(crate) use self::{clock::is_clock_paused, executor::run_blocking};
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
 pub use crate::storage::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
-pub use crate::storage::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]
 pub use crate::storage::redb_store::RedbStorage;
-pub use crate::storage::segments::{Progress, Salvage, SegmentStorage, Survey};
-pub use crate::storage::starting::StartReport;
-pub use crate::storage::{Owner, SnapshotSaver, Storage, StorageError, backup};
+pub use crate::storage::{
+    FileBytes, Folder, Owner, Progress, ReadOnly, ReadOnlyFile, Salvage, SegmentStorage, SnapshotSaver,
+    StartReport, Storage, StorageError, Survey, SystemFolder, backup, is_being_quarantined,
+    open_or_quarantine, quarantine_store,
+};
 /// The version of the `metrics` crate that this library uses. An application's exporter must use the same one.
 pub use ::metrics;
 /// The version of the `redb` crate that [`RedbStorage`] uses.

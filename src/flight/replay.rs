@@ -94,7 +94,7 @@ impl<S: StateMachine> Player<S> {
             return match self.node.poll() {
                 Some(found) if self.digests.of(&found) == *recorded => {
                     // Discard the snapshot job, because its result is among the recorded inputs.
-                    let _ = self.node.take_job();
+                    let _ = self.node.take_snapshot_job();
                     Ok(Some(found))
                 }
                 found => Err(differs(found)),

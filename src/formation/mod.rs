@@ -79,7 +79,6 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 pub use self::refusal::Refusal;
-#[doc(hidden)]
 pub use self::standing::Founding;
 pub use self::standing::{FormationState, VoterSet};
 

@@ -82,7 +82,7 @@ pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Out
     disk.forgets = true;
     while let Some(output) = node.poll() {
         outputs.extend(disk.accept(output));
-        disk.jobs.extend(node.take_job().map(Job::Snapshot));
+        disk.jobs.extend(node.take_snapshot_job().map(Job::Snapshot));
         if let Some(result) = disk.complete() {
             node.handle(
                 node.core.cx.now,

@@ -252,7 +252,7 @@ impl Chunks {
     }
 
     /// Returns whether the size is the sum of those of the chunks. Only a decoded index can lack that property.
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn adds_up(&self) -> bool {
         self.all.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
     }

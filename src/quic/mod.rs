@@ -45,7 +45,7 @@
     reason = "this is where the sockets and the certificate files are"
 )]
 
-mod client;
+pub(crate) mod client;
 mod connection;
 mod gossip;
 mod join;
@@ -57,42 +57,11 @@ pub(crate) mod task;
 mod tls;
 
 pub use self::client::access::AccessError;
-pub use self::client::backup::OnlineBackupError;
 #[doc(hidden)]
 pub use self::client::budget::{MemoryShare, Reservation};
-#[doc(hidden)]
-pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
-#[doc(hidden)]
-pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions};
-#[doc(hidden)]
-pub use self::client::group_positions::GroupPositions;
 pub use self::client::health::{ClusterHealth, CrowdedPartition, MemberHealth, StopObstacle};
 #[doc(hidden)]
-pub use self::client::lease::Lease;
-#[doc(hidden)]
-pub use self::client::metadata::{Followed, Ordered};
-#[doc(hidden)]
-pub use self::client::oversight::{SessionPlace, SessionStatus};
-#[doc(hidden)]
-pub use self::client::partition_manager::{
-    MetadataEvent, NewTopic, PartitionManager, PartitionSettings, Route, RouteBy, TopicChanges,
-};
-#[doc(hidden)]
-pub use self::client::producer::{ProduceFailure, Producer, ProducerSettings, Written};
-#[doc(hidden)]
-pub use self::client::recipes::{LockGuard, LockPlace};
-#[doc(hidden)]
-pub use self::client::session::ClientSession;
-#[doc(hidden)]
 pub use self::client::simulated::SimulatedTransport;
-#[doc(hidden)]
-pub use self::client::tokens::TokenError;
-#[doc(hidden)]
-pub use self::client::typed::TypedClient;
-#[doc(hidden)]
-pub use self::client::watch::Watch;
-#[doc(hidden)]
-pub use self::client::{Client, ClientConfig, Recorded};
 pub use self::connection::CloseReason;
 pub use self::connection::endpoint::{EndpointError, Environment, system_entropy};
 pub use self::connection::names::{Resolver, SystemResolver};
@@ -130,22 +99,42 @@ pub(crate) use self::{
     client::expectations::LocalAddress, connection::socket::bind as bind_socket, join::Setting,
     join::inspection::Inspection,
 };
-#[doc(hidden)]
-pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
-#[doc(hidden)]
-pub use crate::client::{Consumed, StartAt};
 pub use crate::cluster_state::enrollment::{JoinRefusal, TokenStatus};
+pub use crate::storage::backup::OnlineBackupError;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "released names stay public")]
-pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
-// These enums are re-exported, because `use` cannot import variants through a type alias.
+// These are documented in `client`. Two renamed enums are among them, because `use` cannot import variants through a type alias.
+#[cfg_attr(doc, doc(hidden))]
+pub use {
+    self::client::{
+        Client, ClientConfig, Recorded,
+        consumer::{ConsumeFailure, Consumer, Offsets},
+        group::GroupEvent as GroupNews,
+        group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions},
+        group_positions::GroupPositions,
+        lease::Lease,
+        metadata::{Followed, Ordered},
+        oversight::{SessionPlace, SessionStatus},
+        partition_manager::MetadataEvent as News,
+        partition_manager::{
+            MetadataEvent, NewTopic, PartitionManager, PartitionSettings, Route, RouteBy, TopicChanges,
+        },
+        producer::{ProduceFailure, Producer, ProducerSettings, Written},
+        recipes::{LockGuard, LockPlace},
+        session::ClientSession,
+        tokens::TokenError,
+        typed::TypedClient,
+        watch::Watch,
+    },
+    crate::client::{Answered, ClientError, Committed, Consumed, PartitionError, RECIPE_PREFIX, StartAt},
+};
+
 pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
-#[doc(hidden)]
-pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
 pub(crate) use self::node::{
     boxed::OnEvent, clients::OperatorSource, control::NodeControl, settings::NodeSettings,
 };
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names stay public")]
+pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 
 /// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].
 ///

@@ -50,7 +50,6 @@ const UNCOMMITTED_MAX: usize = 1 << 32;
 
 /// A checkpoint of the in-memory state of a [`Raft`] whose outputs have been drained.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[doc(hidden)]
 pub struct Image {
     id: NodeId,
     log: Log,
@@ -119,7 +118,6 @@ enum SendingState {
 impl Raft {
     /// Takes an image. Returns `None` if some outputs of the machine were not polled yet.
     #[must_use]
-    #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
         let has_output = !self.outputs.is_empty() || !self.committed.is_empty();
         if has_output || self.installing.is_some() || self.raw.has_ready() {

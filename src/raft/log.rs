@@ -338,7 +338,6 @@ impl Storage for Log {
 ///
 /// A cluster starts at index 1 and term 1, not 0, because raft-rs reads two zeros as "nothing". It could not
 /// distinguish a member of a new cluster from a node that has not joined yet.
-#[doc(hidden)]
 pub const BIRTH: Position = Position { index: LogIndex::new(1), term: Term::new(1) };
 
 impl Recovered {

@@ -244,7 +244,6 @@ impl SystemFolder {
     }
 
     /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
-    #[cfg(feature = "quic-base")]
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
         /// Descriptors that a node needs beyond those of its start.

@@ -1,11 +1,11 @@
 //! Progress reports during a slow startup. The node cannot answer requests yet, so it logs them and writes them to a
 //! file.
+#![expect(clippy::disallowed_types, reason = "a start takes real time")]
 
 use core::cell::Cell;
 use core::time::Duration;
 use std::path::Path;
-
-use tokio::time::Instant;
+use std::time::Instant;
 
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use super::segments::Progress;
@@ -61,13 +61,13 @@ impl Drop for StartReport {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn progress_is_reported_only_during_a_slow_startup() {
+    #[test]
+    fn progress_is_reported_only_during_a_slow_startup() {
         let folder = tempfile::tempdir().unwrap();
         let report = StartReport::begin(&SystemFolder::claim(folder.path()).unwrap());
         report.note(Progress { read: 1, segments: 9 });
         assert_eq!(StartReport::read(folder.path()), None);
-        tokio::time::advance(INTERVAL).await;
+        report.last.set(Instant::now() - INTERVAL);
         report.note(Progress { read: 2, segments: 9 });
         assert!(StartReport::read(folder.path()).unwrap().contains("2 of 9"));
         drop(report);

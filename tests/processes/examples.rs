@@ -26,28 +26,43 @@ const BINARY: &str = env!("CARGO_BIN_EXE_rivven-cluster");
 /// The example, and the one of release 0.1.3, which drives `Node`.
 const TCP_NODES: [&str; 2] = ["tcp_node", "released_tcp_node"];
 
+#[test]
+fn tcp_node_keeps_acknowledged_writes_and_records_after_sigkill() {
+    let mut nodes = Processes::new("tcp_node");
+    nodes.start_nodes();
+    nodes.request("put tea green", "committed");
+    nodes.request("create orders", "committed");
+    nodes.request("produce orders oolong", "Produced");
+    nodes.kill_all();
+
+    nodes.start_nodes();
+    assert_eq!(nodes.request("get tea", "value"), "value: green");
+    nodes.request("produce orders sencha", "Produced");
+    let records = nodes.request("consume orders", "records");
+    assert!(records.starts_with(r#"records: [b"oolong""#) && records.ends_with(r#"b"sencha"]"#), "{records}");
+}
+
 /// The second restart reads what was appended after the first one had dropped the torn tail.
 #[test]
-fn tcp_node_keeps_acknowledged_writes_after_sigkill_with_a_torn_tail() {
-    for mut nodes in TCP_NODES.map(Processes::new) {
-        nodes.start_nodes();
-        nodes.request("put tea green", "committed");
-        nodes.kill_all();
+fn released_tcp_node_keeps_acknowledged_writes_after_sigkill_with_a_torn_tail() {
+    let mut nodes = Processes::new("released_tcp_node");
+    nodes.start_nodes();
+    nodes.request("put tea green", "committed");
+    nodes.kill_all();
 
-        for id in 1..=3 {
-            let mut bytes = fs::read(nodes.log(id)).expect("a log");
-            // The header of a frame, and the first bytes of its body.
-            bytes.extend_from_within(..20);
-            fs::write(nodes.log(id), bytes).expect("a writable log");
-        }
-        nodes.start_nodes();
-        assert_eq!(nodes.request("get tea", "value"), "value: green");
-        nodes.request("put tea black", "committed");
-        nodes.kill_all();
-
-        nodes.start_nodes();
-        assert_eq!(nodes.request("get tea", "value"), "value: black");
+    for id in 1..=3 {
+        let mut bytes = fs::read(nodes.log(id)).expect("a log");
+        // The header of a frame, and the first bytes of its body.
+        bytes.extend_from_within(..20);
+        fs::write(nodes.log(id), bytes).expect("a writable log");
     }
+    nodes.start_nodes();
+    assert_eq!(nodes.request("get tea", "value"), "value: green");
+    nodes.request("put tea black", "committed");
+    nodes.kill_all();
+
+    nodes.start_nodes();
+    assert_eq!(nodes.request("get tea", "value"), "value: black");
 }
 
 #[test]
@@ -62,21 +77,20 @@ fn tcp_node_fails_over_when_the_leader_is_killed() {
 }
 
 #[test]
-fn tcp_node_does_not_start_on_a_damaged_log() {
-    for mut nodes in TCP_NODES.map(Processes::new) {
-        // Without followers, both commands must be in this node's file.
-        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-        nodes.request("put tea green", "committed");
-        nodes.request("put tea black", "committed");
-        nodes.kill_all();
+fn released_tcp_node_does_not_start_on_a_damaged_log() {
+    let mut nodes = Processes::new("released_tcp_node");
+    // Without followers, both commands must be in this node's file.
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+    nodes.request("put tea green", "committed");
+    nodes.request("put tea black", "committed");
+    nodes.kill_all();
 
-        let mut bytes = fs::read(nodes.log(1)).expect("a log");
-        let value = bytes.windows(5).position(|window| window == b"green").expect("the first value");
-        bytes[value] ^= 1;
-        fs::write(nodes.log(1), bytes).expect("a writable log");
-        nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
-        nodes.wait_for(&[(1, "is damaged")]);
-    }
+    let mut bytes = fs::read(nodes.log(1)).expect("a log");
+    let value = bytes.windows(5).position(|window| window == b"green").expect("the first value");
+    bytes[value] ^= 1;
+    fs::write(nodes.log(1), bytes).expect("a writable log");
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+    nodes.wait_for(&[(1, "is damaged")]);
 }
 
 #[test]

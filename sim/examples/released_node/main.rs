@@ -3,6 +3,7 @@
 //! The simulator compiles this program with the library of an earlier release, and lets it take part in simulated clusters.
 //! The flags `first_release` (0.1.0), `unversioned` (before 0.1.2) and `unrestricted` (before 0.1.3) exclude the methods that those
 //! releases lack.
+#![allow(deprecated, reason = "it is also compiled with the releases that had only the old names")]
 
 #[path = "../../src/cluster/releases/protocol.rs"]
 mod protocol;

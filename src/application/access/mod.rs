@@ -71,9 +71,7 @@ pub use self::denial::{Denial, DenialKind};
 pub use self::grant::{Access, Grant, Resource};
 pub(crate) use self::permissions::quoted;
 pub use self::permissions::{Authorizer, Permissions};
-#[doc(hidden)]
-pub use self::policy::Change;
-pub use self::policy::{ACCESS_CHANGES, ACCESS_CONTROL, Policy, PolicyError, Revocation};
+pub use self::policy::{ACCESS_CHANGES, ACCESS_CONTROL, Change, Policy, PolicyError, Revocation};
 pub use self::principal::{CertificateId, ParseError, Principal, Sender};
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ struct Entry {
     is_unrestricted: bool,
 }
 
-/// A change of the policy, as an entry of the log. Applying it twice has the effect of applying it once.
+/// A change of the policy, for [`Request::change_policy`](crate::node::Request::change_policy). Applying it twice has the effect of applying it once.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Change {
@@ -301,7 +301,6 @@ impl Policy {
     }
 
     /// Reverses [`split_exact`](Self::split_exact). Unlike [`apply`](Self::apply), it keeps duplicate grants.
-    #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn join_exact(&mut self, changes: &[Change]) {
         for change in changes {
             if let Change::Grant(client, exact) = change

@@ -39,7 +39,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let wall = TokioClock::start().wall();
     let survivor = if options.independent {
         let survivor = durable.survive_independently(owner.node, wall, system_entropy()?)?;
-        file.check_address_is_free(&durable, &survivor)?;
+        file.check_recovery(&durable, &survivor, true)?;
         explain(&owner, &survivor, "")?;
         println!("It becomes an independent cluster, and can never be a member of the original one again.");
         let address = &file.runnable.advertise_address;
@@ -51,7 +51,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
         survivor
     } else {
         let survivor = durable.survive_at(owner.node, wall)?;
-        file.check_quorum_is_lost(&durable, &survivor)?;
+        file.check_recovery(&durable, &survivor, false)?;
         explain(&owner, &survivor, BEFORE_CONFIRMING)?;
         if let Some(Superseded { by, .. }) = durable.superseded() {
             println!(

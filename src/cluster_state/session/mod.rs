@@ -75,10 +75,10 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::control::ControlEntry;
 pub(crate) use self::lookahead::Lookahead;
+pub(crate) use self::oversight::SESSIONS_PER_PAGE;
 #[doc(hidden)]
 pub use self::oversight::Termination;
-pub use self::oversight::{Release, SessionSelector};
-pub(crate) use self::oversight::{SESSIONS_PER_PAGE, SessionPage};
+pub use self::oversight::{Release, SessionPage, SessionRow, SessionSelector};
 pub(crate) use self::owners::Owners;
 use self::owners::Use;
 pub(crate) use self::stamp::Stamp;
@@ -256,7 +256,6 @@ impl Proposal {
 
 /// Encodes the entry with which a leader adds a member to the directory at `time`.
 #[must_use]
-#[doc(hidden)]
 pub fn seal_listing(time: ClusterTime, node: NodeId, listing: Listing) -> Bytes {
     Bytes::from(codec::encode(&Record::List(time, node, listing)))
 }
@@ -320,7 +319,6 @@ pub fn caller_in(entry: &[u8]) -> Option<Principal> {
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
 /// the bytes are not an entry.
 #[must_use]
-#[doc(hidden)]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
     let (_, record) = Stamp::split(entry);
     let rewritten = match codec::decode_borrowed(record).ok()? {

@@ -49,20 +49,29 @@ pub struct Termination {
 }
 
 /// A part of the session table.
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct SessionPage {
-    pub(crate) rows: Vec<SessionRow>,
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SessionPage {
+    /// The selected sessions, in the order of their IDs. There may be none although a further page follows.
+    pub rows: Vec<SessionRow>,
     /// ID with which the next page begins.
-    pub(crate) next: Option<LogIndex>,
+    pub next: Option<LogIndex>,
 }
 
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct SessionRow {
-    pub(crate) id: LogIndex,
-    pub(crate) owner: Option<Principal>,
-    pub(crate) lifetime: Duration,
-    pub(crate) remaining: Duration,
-    pub(crate) is_ended: bool,
+/// A session in a [`SessionPage`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SessionRow {
+    /// ID of the session.
+    pub id: LogIndex,
+    /// The caller that it belongs to. One from before feature level 5 may have none.
+    pub owner: Option<Principal>,
+    /// Its lifetime (TTL).
+    pub lifetime: Duration,
+    /// Time until it expires, unless it is renewed.
+    pub remaining: Duration,
+    /// Whether an operator has ended it, so that it only waits for its expiry.
+    pub is_ended: bool,
 }
 
 impl Sessions {

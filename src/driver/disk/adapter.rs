@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use tokio::time::timeout;
 
 use super::{Completion, Disk, PendingInput};
+use crate::base::first::first_of;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::driver::executor::STOP_TIMEOUT;
-use crate::driver::first::first_of;
 use crate::driver::storage_thread::OperationKind;
 use crate::driver::workers::Workers;
 use crate::node::{Input, JobWork, NodeInput, NodeJob, StoreOperation, StoreTask, compat};
@@ -29,7 +29,7 @@ impl<D> DiskWorkers<D> {
 
 impl<D: Disk> Workers for DiskWorkers<D> {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
-        let (operation, receipt) = task.open();
+        let (operation, receipt) = task.open_for_disk();
         self.ready.push_back(receipt);
         match operation {
             StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
@@ -51,7 +51,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn start_job(&mut self, job: NodeJob) {
-        let (work, receipt) = job.open();
+        let (work, receipt) = job.open_for_disk();
         self.ready.push_back(receipt);
         match work {
             JobWork::BuildSnapshot(job) => self.disk.build(job),

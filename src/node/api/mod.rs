@@ -1,5 +1,6 @@
 //! The inputs, outputs, messages, requests and status types of a node.
 
+mod administration;
 pub(super) mod config;
 mod health;
 mod io;

@@ -7,7 +7,6 @@ use crate::base::payload;
 
 /// A value that the state machine returned to its node, as captured by the flight recorder.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[doc(hidden)]
 pub enum Said {
     /// The answer to a call.
     Answer(#[serde(serialize_with = "payload::plain")] Bytes),

@@ -83,8 +83,7 @@ impl Request {
         decode_request(query).map(|(_, exchange)| exchange)
     }
 
-    /// Returns whether this request concerns the records of partitions.
-    #[doc(hidden)]
+    /// Returns whether this request concerns the records of partitions. A transport can give these a lane of their own.
     #[must_use]
     pub fn is_of_records(&self) -> bool {
         self.direction().is_some()
@@ -121,10 +120,14 @@ impl Reply {
         })
     }
 
-    /// Returns whether this is the reply to an exchange.
-    #[doc(hidden)]
+    /// Returns whether this is the answer of a partition, like [`Request::is_of_records`] for a request.
     #[must_use]
-    pub fn is_exchanged(&self) -> bool {
+    pub fn is_of_records(&self) -> bool {
+        matches!(self, Reply::Told(_)) || self.is_exchanged()
+    }
+
+    /// Returns whether this is the reply to an exchange.
+    pub(crate) fn is_exchanged(&self) -> bool {
         matches!(self, Reply::Answer { answer, .. } if envelope::kind(answer) == Some(EXCHANGED))
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::codec;
 use crate::node::{Health, Problem};
-#[cfg(any(test, feature = "quic-base"))]
+#[cfg(any(test, feature = "storage"))]
 use crate::{
     base::id::LogIndex,
     node::{MachineStatus, NotReady, Rejection, Reply},
@@ -21,7 +21,7 @@ impl Fields {
     }
 
     /// Returns a field; `None` if the writer did not have it yet, or used a variant that this version lacks.
-    #[cfg(any(test, feature = "quic-base"))]
+    #[cfg(any(test, feature = "storage"))]
     fn field<T: serde::de::DeserializeOwned>(&self, position: usize) -> Option<T> {
         codec::decode(self.0.get(position)?).ok()
     }
@@ -30,7 +30,7 @@ impl Fields {
 impl Health {
     /// Decodes the reply to a request for the health; `None` if the node runs an earlier version, or has rejected the request
     /// for a reason that says nothing about its health.
-    #[cfg(any(test, feature = "quic-base"))]
+    #[cfg(any(test, feature = "storage"))]
     pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
@@ -53,7 +53,7 @@ impl Health {
         fields.with(&self.lineage).with(&self.database)
     }
 
-    #[cfg(any(test, feature = "quic-base"))]
+    #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
         let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
         let problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));

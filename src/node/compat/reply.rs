@@ -1,6 +1,5 @@
 //! The reply to a request for the node itself travels as an answer.
 
-#[cfg(any(test, feature = "driver-core"))]
 use serde::de::DeserializeOwned;
 
 use super::envelope::{self, Tagged};
@@ -33,15 +32,13 @@ impl Reply {
     /// Decodes the value of a [`NodeReply`], or the first one if it has several.
     ///
     /// Returns `None` for any other reply, such as that of a release which does not know the request.
-    #[cfg(any(test, feature = "driver-core"))]
     pub(crate) fn node_answer<T: DeserializeOwned>(&self) -> Option<T> {
         let Reply::Answer { answer, .. } = self else { return None };
         envelope::decode(answer)
     }
 
     /// Decodes [`NodeReply::Policy`].
-    #[cfg(feature = "quic-base")]
-    pub(crate) fn policy(&self) -> Option<crate::application::access::Policy> {
+    pub(in crate::node) fn decode_policy(&self) -> Option<crate::application::access::Policy> {
         use crate::application::access::{Change, Policy};
 
         let Some((mut policy, exact)) = self.node_answer::<(Policy, Vec<Change>)>() else {
@@ -52,7 +49,7 @@ impl Reply {
     }
 
     /// Decodes [`NodeReply::Exported`].
-    #[cfg(any(test, feature = "quic-base"))]
+    #[cfg(any(test, feature = "storage"))]
     pub(crate) fn exported(&self) -> Option<(crate::node::backup::data::ExportResult, bytes::Bytes)> {
         let Reply::Answer { answer, .. } = self else { return None };
         let (Tagged::Exported(_, result), data) = Tagged::decode_with_data(answer)? else { return None };

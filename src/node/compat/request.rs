@@ -5,11 +5,9 @@ use bytes::Bytes;
 use super::envelope::{self, Tagged};
 use super::exchange;
 use crate::application::access::Change;
-use crate::base::id::TopicId;
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::Request;
 use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
-use crate::partition::metadata::FactorChange;
 
 impl From<Request> for RemoteRequest {
     fn from(request: Request) -> RemoteRequest {
@@ -136,46 +134,12 @@ impl Request {
             )
         )
     }
-
-    /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.
-    #[must_use]
-    pub fn snapshot() -> Request {
-        NodeRequest::Snapshot.into()
-    }
-
-    /// Creates a request that limits the scrub of a node until it restarts.
-    ///
-    /// See `docs/operate/disk-problems.md#damaged-disk`.
-    ///
-    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
-    #[must_use]
-    pub fn scrub_rate(bytes_per_second: u64) -> Request {
-        NodeRequest::ScrubRate(bytes_per_second).into()
-    }
-
-    /// Creates a request that sets the priority of a node until it restarts.
-    ///
-    /// See `docs/internals/consensus.md#leader-eligibility`.
-    ///
-    /// The fit voter with the highest priority becomes the leader. The default is 0. Only operators and members may send the request.
-    #[must_use]
-    pub fn priority(priority: u8) -> Request {
-        NodeRequest::Priority(priority).into()
-    }
-
-    /// Creates a request that changes the replication factor of a topic, if its configuration still has this `version`.
-    ///
-    /// It needs feature level 7, and the leader. The reply is [`Reply::Done`](crate::node::Reply::Done) once the entry is applied,
-    /// or a refusal in [`Reply::Ordered`](crate::node::Reply::Ordered). After a concurrent change, the entry has no effect.
-    #[must_use]
-    pub fn set_replication_factor(topic: TopicId, version: u32, replicas: u16) -> Request {
-        NodeRequest::SetFactor(FactorChange { topic, version, replicas }).into()
-    }
 }
 
 impl Change {
     /// Returns the change that a request asks for.
     #[must_use]
+    #[doc(hidden)]
     pub fn in_request(request: &Request) -> Option<Change> {
         let Request::QueryStale { query } = request else { return None };
         if let Tagged::ChangePolicy(change) = Tagged::decode(query)? { Some(change) } else { None }

@@ -63,7 +63,6 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns whether the node ignores appends, because its database is not known to have the state.
     #[must_use]
-    #[doc(hidden)]
     pub fn lacks_state(&self) -> bool {
         self.core.cx.lacks_state
     }
@@ -84,14 +83,12 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the number of commands that the leader has queued for its next append.
     #[must_use]
-    #[doc(hidden)]
     pub fn commands_waiting(&self) -> usize {
         self.core.state.proposals.queued.len()
     }
 
     /// Returns the index of the first log entry that is still in memory, once the cluster has formed.
     #[must_use]
-    #[doc(hidden)]
     pub fn first_entry(&self) -> Option<LogIndex> {
         self.core.cx.raft.as_ref().map(Raft::first_entry)
     }
@@ -163,7 +160,6 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the node's term if it holds a leader lease at `now`.
     #[must_use]
-    #[doc(hidden)]
     pub fn read_lease(&self, now: Instant) -> Option<Term> {
         self.core.state.reads.lease_at(&self.core.cx, now).map(|lease| lease.term)
     }
@@ -192,7 +188,6 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the number of bytes received so far of an incoming snapshot.
     #[must_use]
-    #[doc(hidden)]
     pub fn snapshot_bytes_received(&self) -> u64 {
         self.core.state.transfers.bytes_received()
     }
@@ -224,15 +219,13 @@ impl<S> Node<S> {
         self.core.state.waiting_queries.is_enabled = true;
     }
 
-    /// Starts capturing the state machine's return values for the flight recorder: see `take_said`.
-    #[doc(hidden)]
+    /// Starts capturing the state machine's return values for the flight recorder: see [`take_said`](Node::take_said).
     pub fn overhear(&self) {
         self.core.host.tap.start();
     }
 
     /// Takes the state machine's return values since the last call, in order.
     #[must_use]
-    #[doc(hidden)]
     pub fn take_said(&self) -> Vec<Said> {
         self.core.host.tap.take()
     }
@@ -241,7 +234,6 @@ impl<S> Node<S> {
     ///
     /// After a panic, `true` means that the panic came from the state machine.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_in_state_machine(&self) -> bool {
         self.core.host.is_in_call.get()
     }

@@ -43,16 +43,24 @@ impl<S: StateMachine> Node<S> {
     /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
     /// loses its leadership.
     pub fn poll_job(&mut self) -> Option<Job> {
-        if let Some(job) = self.take_job() {
+        if let Some(job) = self.take_snapshot_job() {
             return Some(Job::Snapshot(job));
         }
-        let work = self.core_mut().take_work().or_else(|| self.core_mut().lend_state_machine())?;
+        let core = self.core_mut();
+        let work = core
+            .take_work()
+            .or_else(|| core.host.slot.allows_lending().then(|| core.lend_state_machine())?)?;
         Some(Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.
     #[doc(hidden)]
+    #[deprecated(note = "use `poll_job`")]
     pub fn take_job(&mut self) -> Option<Frozen> {
+        self.take_snapshot_job()
+    }
+
+    pub(crate) fn take_snapshot_job(&mut self) -> Option<Frozen> {
         self.core.cx.jobs.waiting.take()
     }
 
@@ -61,13 +69,14 @@ impl<S: StateMachine> Node<S> {
     /// If a driver calls neither method, the node does this work itself, which blocks it for seconds when there are
     /// many thousands of partitions.
     #[doc(hidden)]
+    #[deprecated(note = "use `poll_job`")]
     pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
         self.core_mut().take_work().map(|work| BackgroundJob::new(self.core.cx.config.id, work))
     }
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
-        while self.core.state.control.driver_runs_jobs && self.take_background_job().is_some() {}
+        while self.core.state.control.driver_runs_jobs && self.core_mut().take_work().is_some() {}
     }
 
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.

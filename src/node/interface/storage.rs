@@ -37,7 +37,7 @@ pub struct Owner {
 ///
 /// # Writing a store
 ///
-/// `rivven_sim::storage_suite!` tests the contract, and `examples/tcp_node.rs` has a store of one file.
+/// `rivven_sim::storage_suite!` tests the contract.
 ///
 /// - Lock the store before you recover it. Recovery writes, so a second process could destroy the data of a running node.
 /// - Write each snapshot only once. After [`save`](Storage::save), a later batch contains the same snapshot with its whole
@@ -235,7 +235,7 @@ pub enum StorageError {
     /// Stored data is corrupt. Nothing was changed.
     ///
     /// Check the disk. Do not replace the store with an older copy while its cluster is running, because the copy lacks
-    /// votes and acknowledged entries. [`open_or_quarantine`](crate::driver::open_or_quarantine) quarantines a damaged log, and
+    /// votes and acknowledged entries. [`open_or_quarantine`](crate::storage::open_or_quarantine) quarantines a damaged log, and
     /// the cluster then readmits the node.
     #[error("{place} is damaged: {record}: {reason}; check the disk")]
     Damaged {

@@ -118,7 +118,7 @@ impl StoreTask {
     ///
     /// The returned input tells the node not to wait for another one.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn open(mut self) -> (StoreOperation, NodeInput) {
+    pub(crate) fn open_for_disk(mut self) -> (StoreOperation, NodeInput) {
         self.receipt.findings.is_tidy = Some(true);
         (self.operation, NodeInput::result(self.receipt, None))
     }

@@ -31,7 +31,6 @@ impl<S> Node<S> {
     /// Returns `None` if the node has not been drained, if the driver has not yet taken the job that
     /// [`Output::BuildSnapshot`](crate::node::Output::BuildSnapshot) announced, or if the node has halted.
     #[must_use]
-    #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
         let core = &self.core;
         if !core.cx.outputs.is_empty() || core.cx.jobs.has_waiting() || core.halted.is_some() {

@@ -1,7 +1,7 @@
 //! The durable state from which a node starts.
 
 use super::{marks, replay};
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{BootId, LogIndex, NodeId, PeerName, WriteId};
 use crate::cluster_state::ledger::ClusterState;
@@ -104,7 +104,6 @@ impl Durable {
 
     /// Returns the index at which the log continues, if a forced recovery waits for the next start.
     #[must_use]
-    #[doc(hidden)]
     pub fn continues_at(&self) -> Option<LogIndex> {
         marks::resumption(&self.entries)
     }
@@ -143,7 +142,7 @@ impl Durable {
     }
 
     /// Restores the snapshot into a state machine. Returns the last index of the log.
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
         let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;

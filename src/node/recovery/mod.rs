@@ -30,7 +30,7 @@
 //! That snapshot also begins the next generation of the cluster's [lineage](crate::cluster_state::lineage).
 
 mod durable;
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 mod load;
 pub(super) mod marks;
 
@@ -57,7 +57,7 @@ use crate::cluster_state::lineage::{
     INDEXES_PER_SECOND, Lineage, Origin, SECONDS_LEAPT, Succession, draw_id,
 };
 use crate::cluster_state::session::{ClusterTime, ControlEntry};
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 use crate::partition::metadata::Copies;
 use crate::partition::metadata::Holding;
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
@@ -230,7 +230,7 @@ impl Durable {
 
 impl ForcedRecovery {
     /// Records that the node has copies of all partitions, whichever replicas the metadata names.
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let mark = self.batch.entries.pop().expect("a new plan ends with its marks");
         let note = marks::of(marks::COPIES, copies);

@@ -22,6 +22,7 @@ const TOPIC_NAMES_MAX: usize = 64;
 impl Change {
     /// Returns the change in a log entry.
     #[must_use]
+    #[doc(hidden)]
     pub fn in_entry(entry: &[u8]) -> Option<Change> {
         if let ControlEntry::Access(change) = ControlEntry::read(entry)? { Some(*change) } else { None }
     }

@@ -214,7 +214,7 @@ fn node_has_no_image_until_the_driver_takes_the_snapshot_job() {
     node.core_mut().request_snapshot();
     while node.poll().is_some() {}
     assert!(node.image().is_none());
-    assert!(node.take_job().is_some());
+    assert!(node.take_snapshot_job().is_some());
     assert!(node.image().is_some());
 }
 

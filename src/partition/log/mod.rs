@@ -52,9 +52,8 @@ pub struct Change {
 
 impl Change {
     /// Returns whether it adds records, for which a full disk has no room.
-    #[doc(hidden)]
     #[must_use]
-    pub fn adds_records(&self) -> bool {
+    pub(crate) fn adds_records(&self) -> bool {
         matches!(self.what, What::Append(_)) && self.partition.tombstones_of().is_none()
     }
 }
@@ -362,7 +361,7 @@ impl<T> Logs<T> {
         self.damage.as_deref()
     }
 
-    #[cfg(any(test, feature = "driver-core"))]
+    #[cfg(any(test, feature = "storage"))]
     pub(crate) fn with_damage(self, damage: Option<String>) -> Logs<T> {
         Logs { damage, ..self }
     }
@@ -503,7 +502,7 @@ impl<T> Log<T> {
     }
 }
 
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 impl<T> Logs<T> {
     /// Gives a log these offsets, and keeps its batches from `start` on. Creates the log if there is none.
     pub(crate) fn extend_to(
@@ -520,7 +519,7 @@ impl<T> Logs<T> {
     }
 }
 
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 impl<T> Log<T> {
     /// Inserts a batch in place of all batches that overlap it.
     pub(crate) fn replace(&mut self, entry: Entry<T>) {
@@ -532,7 +531,7 @@ impl<T> Log<T> {
     }
 }
 
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 impl Log<()> {
     /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {

@@ -22,7 +22,7 @@ impl Summaries {
     }
 
     /// Returns whether the sizes of all runs add up.
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn add_up(&self) -> bool {
         self.0.values().flatten().all(|run| run.chunks.adds_up())
     }

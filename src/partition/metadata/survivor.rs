@@ -42,7 +42,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn complete(node: NodeId) -> Copies {
         let (deleted, partial, missing) = Default::default();
         Copies { node, deleted, partial, missing }

@@ -224,7 +224,6 @@ impl Replicas {
     }
 
     /// Enables what needs the feature level at which the cluster gets its ID.
-    #[doc(hidden)]
     pub fn note_cluster(&mut self, cluster: Option<ClusterId>) {
         self.cluster = cluster;
     }

@@ -10,7 +10,7 @@ use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyErr
 use crate::base::id::LogIndex;
 use crate::client::ClientError;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
-use crate::node::{Rejection, Reply};
+use crate::node::{Rejection, Reply, Request};
 
 /// Maximum time to wait for one member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn policy(&self) -> Result<Policy, AccessError> {
-        let reply = self.carry_out(|| NodeRequest::Policy.into()).await?;
+        let reply = self.carry_out(Request::policy).await?;
         let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
     }
@@ -169,17 +169,17 @@ impl Client {
     }
 
     async fn change_policy(&self, change: Change) -> Result<(), AccessError> {
-        self.change_access(change.level(), NodeRequest::ChangePolicy(change)).await
+        self.change_access(change.level(), Request::change_policy(change)).await
     }
 
     /// Sends a request that appends an entry of this feature level.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-    pub(super) async fn change_access(&self, level: u16, request: NodeRequest) -> Result<(), AccessError> {
-        match self.carry_out(|| request.clone().into()).await? {
+    pub(super) async fn change_access(&self, level: u16, request: Request) -> Result<(), AccessError> {
+        match self.carry_out(|| request.clone()).await? {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
             reply @ Reply::Answer { .. } => {
-                Err(reply.node_answer().unwrap_or(PolicyError::below(level)).into())
+                Err(reply.policy_error().unwrap_or(PolicyError::below(level)).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

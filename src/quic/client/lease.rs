@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::lifecycle::Stage;
-use crate::driver::first_of;
+use crate::base::first::first_of;
 use crate::node::Rejection;
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};

@@ -12,8 +12,9 @@ use crate::application::kv::{Query, system};
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Queue, shares};
-use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector, Termination};
-use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector};
+use crate::node::Request;
+use crate::node::protocol::request::{AccessAnswer, AccessQuery};
 
 /// Pause before the leader is asked again whether sessions have left its table.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -91,8 +92,7 @@ impl Client {
         let ids: Vec<LogIndex> =
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
         for some in ids.chunks(SESSIONS_PER_PAGE) {
-            let termination = Termination { sessions: some.to_vec(), release };
-            client.change_access(ACCESS_CHANGES, NodeRequest::EndSessions(termination)).await?;
+            client.change_access(ACCESS_CHANGES, Request::end_sessions(some.to_vec(), release)).await?;
             if let (Release::UnsafeImmediate, Some(last)) = (release, some.last()) {
                 client.wait_for_release(*last).await?;
             }

@@ -233,8 +233,7 @@ impl SwimNode {
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
     }
 
-    /// Starts a member on this socket and this clock, which the simulator supplies. It needs a tokio runtime.
-    #[doc(hidden)]
+    /// Starts a member on a socket and a clock of your own. It needs a tokio runtime.
     pub fn start_on(
         config: &SwimConfig,
         mut environment: Environment,

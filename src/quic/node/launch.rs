@@ -19,14 +19,12 @@ use crate::base::id::{NodeId, PeerName};
 use crate::driver::event_loop::EventLoop;
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::workers::{ThreadWorkers, Workers};
-use crate::driver::{
-    Clock, DriverError, Handle, Owner, SegmentStorage, StartReport, Storage, StorageError, SystemFolder,
-    TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
-};
+use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watched};
 use crate::flight::Key;
 use crate::node::{Caller, Durable, StartError};
 use crate::quic::server::newcomers::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
+use crate::storage::{Owner, Storage, StorageError, SystemFolder, open_folder};
 
 /// The sockets, store and clock for [`NodeBuilder::start_on`](crate::quic::NodeBuilder::start_on).
 pub struct Parts<St, C> {
@@ -159,7 +157,7 @@ impl NodeSettings {
         let folder = SystemFolder::claim(data_dir)?;
         let seams = self.listen(*bind)?;
         let salt = seams.entropy.stream("segment salt", 0).draw();
-        let (storage, durable) = open_sound(&folder, &owner, salt, config.id)?;
+        let (storage, durable) = open_folder(&folder, &owner, salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
         let gossip_bind =
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
@@ -253,23 +251,6 @@ impl NodeSettings {
     fn span(&self) -> tracing::Span {
         tracing::error_span!("node", id = self.config.id.value())
     }
-}
-
-/// Opens the store. If it is corrupt or inconsistent, quarantines its files and opens an empty store.
-fn open_sound(
-    folder: &SystemFolder,
-    owner: &Owner,
-    salt: u64,
-    node: NodeId,
-) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
-    let report = StartReport::begin(folder);
-    let open = |folder| SegmentStorage::resume(folder, owner, salt, |progress| report.note(progress));
-    let (storage, durable) = open_or_quarantine(folder, open)?;
-    let Err(error) = durable.check(node) else { return Ok((storage, durable)) };
-    tracing::error!("{error}; this node renames the files to damaged.* and asks its cluster to add it again");
-    drop(storage);
-    quarantine_store(folder)?;
-    open_or_quarantine(folder, open)
 }
 
 /// Resolves a node's advertised address to the socket address on which it should listen.

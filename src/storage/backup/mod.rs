@@ -23,6 +23,7 @@ mod database;
 mod error;
 mod files;
 pub(crate) mod format;
+pub(crate) mod online;
 mod restore;
 mod stopped;
 mod summary;
@@ -35,6 +36,7 @@ pub use self::files::{
 #[cfg(feature = "config-base")]
 pub(crate) use self::files::{abandon_restore, begin_restore, has_node_data, place_of, restart_restore};
 pub use self::format::BACKUP_FORMAT;
+pub use self::online::{OnlineBackupError, back_up_cluster};
 pub use self::restore::Backup;
 pub use self::stopped::{back_up, back_up_with};
 pub use self::summary::{Contents, Report};

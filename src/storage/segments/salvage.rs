@@ -22,7 +22,7 @@ use crate::storage::{Owner, Storage, StorageError};
 /// A read-only view of the intact parts of a damaged segment log.
 ///
 /// As a [`Storage`], it exposes the Raft log and each partition log up to its first gap, and rejects writes. Use it to
-/// take a [backup](crate::driver::backup). A node must not start from it, because it may lack votes and acknowledged
+/// take a [backup](crate::storage::backup). A node must not start from it, because it may lack votes and acknowledged
 /// entries. It keeps about 100 bytes per batch in memory.
 pub struct Salvage<F> {
     folder: F,
@@ -42,7 +42,7 @@ pub struct Salvage<F> {
 impl<F: Folder> Salvage<F> {
     /// Reads the log files whose names start with `prefix`.
     ///
-    /// Pass `damaged.1.` for the first [quarantined](crate::driver::quarantine_store) store, or an empty prefix for the
+    /// Pass `damaged.1.` for the first [quarantined](crate::storage::quarantine_store) store, or an empty prefix for the
     /// live files.
     ///
     /// # Errors

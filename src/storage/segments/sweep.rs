@@ -75,7 +75,7 @@ impl SegmentLog {
         Ok(survey)
     }
 
-    /// Passes every batch to `visit`, as [`Storage::read_all`](crate::driver::Storage::read_all) describes it.
+    /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
         let next = |partition, from| self.index.stretches(partition, from).next();
         let mut waiting = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();

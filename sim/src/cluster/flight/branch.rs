@@ -292,7 +292,10 @@ impl World<'_> {
     fn act(&mut self, output: &Output) {
         self.stage.said(output);
         let node = &mut self.node;
-        self.disk.asked(self.now, output, || node.take_job().map(Frozen::write).unwrap_or_default());
+        self.disk.asked(self.now, output, || match node.poll_job() {
+            Some(rivven_cluster::node::Job::Snapshot(job)) => job.write(),
+            _ => unreachable!("a snapshot job follows its announcement"),
+        });
     }
 
     fn drain(&mut self) -> Result<(), String> {

@@ -392,7 +392,7 @@ impl Coverage {
             Reply::Rejected(Rejection::Busy) => reachable!(self, Busy),
             Reply::Rejected(Rejection::NotFormed) => reachable!(self, NotFormed),
             Reply::Rejected(Rejection::Unconfirmed) => reachable!(self, ReadUnconfirmed),
-            Reply::Answer { .. } if !reply.is_exchanged() => reachable!(self, ReadAnswered),
+            Reply::Answer { .. } if !reply.is_of_records() => reachable!(self, ReadAnswered),
             Reply::Rejected(_)
             | Reply::Answer { .. }
             | Reply::Done { .. }

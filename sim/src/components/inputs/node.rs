@@ -69,7 +69,7 @@ impl Single {
                 match output {
                     Output::Write(batch) => inputs.push_back(Input::Written(batch.id)),
                     Output::BuildSnapshot => {
-                        inputs.extend(self.node.take_job().map(|job| Input::SnapshotBuilt(job.write())))
+                        inputs.extend(self.node.poll_job().map(rivven_cluster::node::Job::run))
                     }
                     Output::SaveSnapshot(_) => inputs.push_back(Input::SnapshotSaved),
                     Output::Reply { reply, .. } => replies.push(reply),

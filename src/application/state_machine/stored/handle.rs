@@ -136,7 +136,7 @@ impl DatabaseHandle {
     }
 
     /// Sets the directory. One that the application has named stays.
-    #[cfg(feature = "driver-core")]
+    #[cfg(feature = "storage")]
     pub(crate) fn set_directory(&self, directory: Box<dyn super::directory::Directory>, is_named: bool) {
         let space = &mut self.lock().space;
         if is_named || !space.is_named {

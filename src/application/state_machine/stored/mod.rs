@@ -32,10 +32,7 @@
 //! | `survivor` | A forced recovery in the middle of a transfer |
 //! | `archive`, `import` | Backups, and the move of a state from memory |
 
-#[cfg_attr(
-    not(feature = "driver-core"),
-    expect(dead_code, reason = "only the storage layer restores a backup")
-)]
+#[cfg_attr(not(feature = "storage"), expect(dead_code, reason = "only the storage layer restores a backup"))]
 mod archive;
 mod database;
 mod directory;
@@ -62,20 +59,20 @@ use bytes::Bytes;
 
 pub(crate) use self::archive::Archive;
 pub use self::database::{CopyMethod, Database, DatabaseResult, Deadline, JournalChange, ReceivedFile, View};
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 pub(crate) use self::directory::Directory;
 use self::engine::Engine;
 pub use self::error::DatabaseError;
 pub use self::handle::DatabaseUsage;
 pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Round, RowHasher};
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 pub(crate) use self::import::IN_MEMORY;
 use self::import::TypedImporter;
 pub use self::journal::StateGap;
 use self::journal::{Call, Kind, Revision, seal, unseal};
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, Service};
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 pub(crate) use self::space::BALLAST;
 pub(crate) use self::space::disk_cost;
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};

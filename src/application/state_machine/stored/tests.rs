@@ -552,7 +552,7 @@ fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
 }
 
 #[test]
-#[cfg(feature = "driver-core")]
+#[cfg(feature = "storage")]
 fn data_directory_does_not_replace_the_directory_that_the_application_has_named() {
     let stored = after(1..=1, &[]);
     stored.handle.set_directory(Disk::with_free(1), true);

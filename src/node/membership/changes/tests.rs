@@ -118,7 +118,7 @@ fn snapshot_holds_membership_as_of_its_index() {
     node.core.state.snapshots.is_wanted = true;
     node.core_mut().consider_snapshot();
     while node.poll().is_some() {}
-    let state = node.take_job().unwrap().write();
+    let state = node.take_snapshot_job().unwrap().write();
     with_third_voter(&mut node);
     node.handle(node.core.cx.now, Input::SnapshotBuilt(state));
     let saved = core::iter::from_fn(|| node.poll()).find_map(|output| match output {

@@ -230,16 +230,16 @@ fn grow(node: &mut Node<KeyValue>, partitions: usize) {
 #[test]
 fn large_metadata_is_encoded_in_a_background_job() {
     let mut node = with_long_value(usize::MAX);
-    assert!(node.take_background_job().is_none());
+    assert!(node.poll_job().is_none());
     grow(&mut node, PARTITIONS_AT_ONCE + 1);
     let ask = |node: &mut Node<KeyValue>, number| {
         node.core.cx.replies.push(RequestId::new(number), ReadRequest::Metadata);
         replies(settle(node))
     };
     assert_eq!(ask(&mut node, 10), []);
-    let job = node.take_background_job().expect("a client waits for it");
+    let Some(crate::node::Job::Background(job)) = node.poll_job() else { panic!("a client waits for it") };
     assert_eq!(ask(&mut node, 11), []);
-    assert!(node.take_background_job().is_none(), "one at a time");
+    assert!(node.poll_job().is_none(), "one at a time");
     node.handle(node.core.cx.now, job.run());
     let told = |number, node: &Node<KeyValue>| {
         let state = node.core.cx.cluster_state.metadata_snapshot();
@@ -249,7 +249,7 @@ fn large_metadata_is_encoded_in_a_background_job() {
     assert_eq!(ask(&mut node, 12), [told(12, &node)], "it is still there");
     grow_again(&mut node);
     assert_eq!(ask(&mut node, 13), []);
-    let job = node.take_background_job().expect("it has changed");
+    let Some(crate::node::Job::Background(job)) = node.poll_job() else { panic!("it has changed") };
     node.handle(node.core.cx.now, job.failed());
     assert_eq!(replies(settle(&mut node)), [told(13, &node)], "then the node does it itself");
 }

@@ -2,7 +2,7 @@
 
 mod records;
 mod requests;
-pub(super) mod script;
+pub(crate) mod script;
 
 use super::*;
 use crate::driver::{Inbound, inbox};

@@ -20,9 +20,7 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
         Output::Send { message, .. } => {
             matches!(message, Message::Records(_) | Message::Alterations(_) | Message::Beat(_))
         }
-        Output::Reply { reply, .. } => {
-            matches!(reply, Reply::Told(_) | Reply::Followed { .. }) || reply.is_exchanged()
-        }
+        Output::Reply { reply, .. } => matches!(reply, Reply::Followed { .. }) || reply.is_of_records(),
         Output::Event(event) => matches!(event, Event::Metadata { .. }),
         _ => false,
     }

@@ -69,9 +69,7 @@ impl LinkMessage {
         match self {
             LinkMessage::Message(_, message) => message.lane(),
             LinkMessage::Request(_, request, _) if request.is_of_records() => Lane::Records,
-            LinkMessage::Reply(_, reply) if matches!(reply, Reply::Told(_)) || reply.is_exchanged() => {
-                Lane::Records
-            }
+            LinkMessage::Reply(_, reply) if reply.is_of_records() => Lane::Records,
             _ => Lane::Log,
         }
     }

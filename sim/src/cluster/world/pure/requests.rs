@@ -83,7 +83,7 @@ impl<A: Application> World<A> {
                 attempt
             }
             LinkMessage::Reply(attempt, reply)
-                if matches!(reply, Reply::Done { .. }) || reply.is_exchanged() =>
+                if matches!(reply, Reply::Done { .. }) || reply.exchanged().is_some() =>
             {
                 attempt
             }

@@ -3,18 +3,15 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
 
-use super::{OnlineBackupError, Output};
+use super::{Cluster, OnlineBackupError, Output};
 use crate::application::access::DenialKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
-use crate::driver::Owner;
 use crate::node::backup::data::{ExportRequest, ExportResult, Source, StatePart};
 use crate::node::protocol::request::NodeRequest;
-use crate::node::{Health, Rejection, Reply, Request};
-use crate::quic::Client;
+use crate::node::{Health, Owner, Rejection, Reply, Request};
 use crate::raft::{HardState, Snapshot};
 use crate::storage::backup::format::{BackupFrame, Head};
 
@@ -26,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// An export that a node has begun.
 pub(super) struct Export<'a> {
-    client: &'a Client,
+    client: &'a dyn Cluster,
     address: PeerName,
     key: u64,
     pub(super) source: Source,
@@ -34,12 +31,15 @@ pub(super) struct Export<'a> {
 
 impl Export<'_> {
     /// Begins an export on any node that supports it and has the entry at `includes`.
-    pub(super) async fn begin(client: &Client, includes: LogIndex) -> Result<Export<'_>, OnlineBackupError> {
-        let key = client.stream("export").draw();
+    pub(super) async fn begin(
+        client: &dyn Cluster,
+        includes: LogIndex,
+    ) -> Result<Export<'_>, OnlineBackupError> {
+        let key = client.draw_key();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes }));
         let (mut call, mut outdated) = (Call::new(&request, client.now() + client.patience()), None);
         let error = loop {
-            let begun = call.begin(client.now(), &mut client.shared.nodes());
+            let begun = call.begin(client.now(), &mut client.nodes());
             let address = match begun {
                 Ok(address) => address,
                 Err(error) => break error,
@@ -48,7 +48,7 @@ impl Export<'_> {
                 outdated = Some(address.clone());
                 Err(Failure::Refused("it does not support backups".to_owned()))
             });
-            let next = call.answered(client.now(), &address, outcome, &mut client.shared.nodes());
+            let next = call.answered(client.now(), &address, outcome, &mut client.nodes());
             match next {
                 Next::Done(Ok(reply)) => {
                     let source = match reply.exported() {
@@ -63,7 +63,7 @@ impl Export<'_> {
                     };
                 }
                 Next::Done(Err(error)) => break error,
-                Next::AtOnce | Next::Pause => sleep(PAUSE).await,
+                Next::AtOnce | Next::Pause => client.sleep(PAUSE).await,
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
@@ -74,7 +74,7 @@ impl Export<'_> {
     }
 
     /// Copies the snapshot, the entries and the database.
-    pub(super) async fn copy(&self, owner: &Owner, output: &mut Output) -> Result<(), OnlineBackupError> {
+    pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
         let Source { standing, snapshot: at, membership, term, last, .. } = self.source.clone();
         let (snapshot, hard_state) =
             (Snapshot { at, membership, state: Bytes::new() }, HardState { term, vote: None, commit: last });
@@ -100,10 +100,7 @@ impl Export<'_> {
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
     pub(super) async fn end(self) {
         let request = NodeRequest::Export(self.key, ExportRequest::End).into();
-        let _ = self
-            .client
-            .attempt(&self.address, request, Instant::now() + ATTEMPT.min(self.client.patience()))
-            .await;
+        let _ = self.client.attempt(&self.address, request, ATTEMPT.min(self.client.patience())).await;
     }
 
     /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
@@ -136,27 +133,27 @@ impl Export<'_> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => (error.to_string(), RETRIES_FOR),
             };
-            if Instant::now() >= *gives_up_at.get_or_insert(Instant::now() + patience) {
+            if self.client.now() >= *gives_up_at.get_or_insert(self.client.now() + patience) {
                 return Err(reason);
             }
-            sleep(PAUSE).await;
+            self.client.sleep(PAUSE).await;
         }
     }
 }
 
 /// Sends a request about an export. Returns `None` if the node runs an earlier version.
 async fn ask_if_supported(
-    client: &Client,
+    client: &dyn Cluster,
     address: &PeerName,
     request: Request,
 ) -> Option<Result<Reply, Failure>> {
-    let deadline = Instant::now() + ATTEMPT.min(client.patience());
+    let timeout = ATTEMPT.min(client.patience());
     // A node that reports no health would pass an unknown request to its state machine.
-    match client.attempt(address, NodeRequest::Health.into(), deadline).await {
+    match client.attempt(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) => drop(Health::of_reply(&reply)?),
         failed => return Some(failed),
     }
-    match client.attempt(address, request, deadline).await {
+    match client.attempt(address, request, timeout).await {
         Ok(reply @ Reply::Answer { .. }) => reply.exported().map(|_| Ok(reply)),
         failed => Some(failed),
     }

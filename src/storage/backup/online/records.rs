@@ -5,20 +5,17 @@
 
 use core::time::Duration;
 use std::collections::BTreeSet;
+use std::io;
 
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
-
-use super::log_copy::CopyError;
-use super::log_copy::{LogCopy, Replicas};
-use super::{OnlineBackupError, Output};
+use super::log_copy::{CopyError, LogCopy, Replicas, Stepped};
+use super::{Cluster, OnlineBackupError, Output, Pending};
+use crate::base::first::first_of;
 use crate::base::id::{LogIndex, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::Metadata;
-use crate::quic::Client;
 use crate::storage::backup::{BackupError, Gap, OnGap};
 
 /// Maximum number of reads in flight.
@@ -39,13 +36,13 @@ pub(super) struct Copied {
 }
 
 struct RecordCopier<'a> {
-    client: &'a Client,
+    client: &'a dyn Cluster,
     on_gap: OnGap,
     metadata: Metadata,
     read_bytes: u32,
     /// Copies that can continue, by the time of their last batch and their number of reads.
     ready: SortedMap<(WallSeconds, u64, PartitionId), LogCopy>,
-    running: JoinSet<(LogCopy, Result<Vec<What>, CopyError>)>,
+    running: Vec<Pending<'a, io::Result<Stepped>>>,
     /// Copies that wait for newer metadata.
     stalled: Vec<LogCopy>,
     deleted: BTreeSet<TopicId>,
@@ -54,10 +51,10 @@ struct RecordCopier<'a> {
 
 /// Copies the topics that a log with this last index can have created.
 pub(super) async fn copy(
-    client: &Client,
+    client: &dyn Cluster,
     last: LogIndex,
     on_gap: OnGap,
-    output: &mut Output,
+    output: &mut Output<'_>,
 ) -> Result<Copied, OnlineBackupError> {
     let (_, metadata) = client.metadata().await?;
     let is_in_state = |topic: &TopicId| topic.value() <= last.value();
@@ -85,25 +82,27 @@ pub(super) async fn copy(
 }
 
 impl RecordCopier<'_> {
-    async fn run(&mut self, output: &mut Output) -> Result<(), OnlineBackupError> {
-        let mut refreshes_at = Instant::now();
+    async fn run(&mut self, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
+        let mut refreshes_at = self.client.now();
         loop {
             while self.running.len() < READS_MAX
                 && let Some((_, copy)) = self.ready.pop_first()
             {
                 self.begin_step(copy)?;
             }
-            if !self.stalled.is_empty() && (self.running.is_empty() || refreshes_at <= Instant::now()) {
-                sleep_until(refreshes_at).await;
+            if !self.stalled.is_empty() && (self.running.is_empty() || refreshes_at <= self.client.now()) {
+                self.client.sleep(refreshes_at.saturating_since(self.client.now())).await;
                 self.metadata = self.client.metadata().await?.1;
-                refreshes_at = Instant::now() + REFRESH_INTERVAL;
+                refreshes_at = self.client.now() + REFRESH_INTERVAL;
                 for copy in core::mem::take(&mut self.stalled) {
                     self.queue(copy);
                 }
                 continue;
             }
-            let Some(ended) = self.running.join_next().await else { return Ok(()) };
-            match ended.map_err(std::io::Error::other)? {
+            if self.running.is_empty() {
+                return Ok(());
+            }
+            match first_of(&mut self.running).await? {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
                     self.continue_with(copy)?;
@@ -121,7 +120,7 @@ impl RecordCopier<'_> {
         self.ready.insert((copy.time, copy.steps, copy.partition), copy);
     }
 
-    fn begin_step(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
+    fn begin_step(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         let Some(partition) = self.metadata.partition(copy.partition) else {
             self.deleted.insert(copy.partition.topic);
             return Ok(());
@@ -136,12 +135,9 @@ impl RecordCopier<'_> {
             .filter(|node| Some(**node) != partition.leader)
             .filter_map(address)
             .collect();
-        let (client, epoch, bytes) = (self.client.clone(), partition.leader_epoch, self.read_bytes);
-        let replicas = Replicas { client, partition: copy.partition, epoch, leader, followers, bytes };
-        self.running.spawn(async move {
-            let changes = copy.step(&replicas).await;
-            (copy, changes)
-        });
+        let (epoch, bytes) = (partition.leader_epoch, self.read_bytes);
+        let replicas = Replicas { partition: copy.partition, epoch, leader, followers, bytes };
+        self.running.push(self.client.step(copy, replicas));
         Ok(())
     }
 
@@ -156,7 +152,8 @@ impl RecordCopier<'_> {
 
     /// Retries a copy with newer metadata, or gives it up after the client's timeout.
     fn stall(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
-        if copy.failing_since.get_or_insert_with(Instant::now).elapsed() < self.client.patience() {
+        let now = self.client.now();
+        if now.saturating_since(*copy.failing_since.get_or_insert(now)) < self.client.patience() {
             self.stalled.push(copy);
             return Ok(());
         }

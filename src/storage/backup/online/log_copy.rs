@@ -11,11 +11,11 @@ use core::ops::Range;
 use core::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
+use super::Cluster;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
-use crate::base::time::WallSeconds;
+use crate::base::time::{Instant, WallSeconds};
 use crate::client::ClientError;
 use crate::node::Rejection;
 use crate::node::{Reply, Request};
@@ -23,7 +23,6 @@ use crate::partition::log::What;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError, start_in};
-use crate::quic::Client;
 
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
@@ -37,8 +36,7 @@ const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 const UNBOUNDED: Offset = Offset::new(u64::MAX);
 
 /// The replicas of a partition in one leader epoch.
-pub(super) struct Replicas {
-    pub(super) client: Client,
+pub(crate) struct Replicas {
     pub(super) partition: PartitionId,
     pub(super) epoch: LeaderEpoch,
     pub(super) leader: PeerName,
@@ -46,6 +44,15 @@ pub(super) struct Replicas {
     /// Size of a read in bytes.
     pub(super) bytes: u32,
 }
+
+/// Those replicas, with the client that reaches them.
+struct Reach<'a> {
+    client: &'a dyn Cluster,
+    of: Replicas,
+}
+
+/// A copy after a step, with its changes.
+pub(crate) type Stepped = (LogCopy, Result<Vec<What>, CopyError>);
 
 /// The result of a read.
 enum ReadOutcome {
@@ -57,7 +64,7 @@ enum ReadOutcome {
 }
 
 /// The progress of a copy.
-pub(super) struct LogCopy {
+pub(crate) struct LogCopy {
     pub(super) partition: PartitionId,
     /// Offsets that are still to be copied, once the leader was asked.
     left: Option<Range<Offset>>,
@@ -89,15 +96,20 @@ impl LogCopy {
     }
 
     /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
-    pub(super) async fn step(&mut self, replicas: &Replicas) -> Result<Vec<What>, CopyError> {
+    pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> Stepped {
+        let changes = self.step(&Reach { client, of: replicas }).await;
+        (self, changes)
+    }
+
+    async fn step(&mut self, replicas: &Reach<'_>) -> Result<Vec<What>, CopyError> {
         self.steps += 1;
-        let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.epoch)) else {
+        let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.of.epoch)) else {
             return self.align(replicas).await;
         };
         if left.end == UNBOUNDED && replicas.offsets().await?.is_some() {
             return self.align(replicas).await;
         }
-        let mut batches = match replicas.read(left.start, replicas.bytes).await? {
+        let mut batches = match replicas.read(left.start, replicas.of.bytes).await? {
             ReadOutcome::Batches(batches) => batches,
             ReadOutcome::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
             ReadOutcome::OutOfRange => {
@@ -126,7 +138,7 @@ impl LogCopy {
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
-    async fn align(&mut self, replicas: &Replicas) -> Result<Vec<What>, CopyError> {
+    async fn align(&mut self, replicas: &Reach<'_>) -> Result<Vec<What>, CopyError> {
         let log = match replicas.offsets().await? {
             Some(log) => log,
             None => replicas.start().await?..UNBOUNDED,
@@ -142,7 +154,7 @@ impl LogCopy {
             );
         }
         self.left = Some(next.unwrap_or(log.start)..until);
-        self.matches_in = Some(replicas.epoch);
+        self.matches_in = Some(replicas.of.epoch);
         if next.is_some() {
             return Ok(Vec::new());
         }
@@ -152,14 +164,15 @@ impl LogCopy {
     }
 
     /// Searches for the end of the damaged records at the start of `left`. Returns the batch that stands for them.
-    async fn skip_damage(&mut self, replicas: &Replicas, left: Range<Offset>) -> Result<Batch, CopyError> {
-        let waited = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
+    async fn skip_damage(&mut self, replicas: &Reach<'_>, left: Range<Offset>) -> Result<Batch, CopyError> {
+        let waited =
+            self.failing_since.map(|since| replicas.client.now().saturating_since(since)).unwrap_or_default();
         if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
             return Err(CopyError::Damaged);
         }
         let (mut end, limit) = (left.start.next(), left.end.min(left.start.plus(PROBES_MAX)));
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
-        let mut epoch = if limit < left.end { FIRST_EPOCH } else { replicas.epoch };
+        let mut epoch = if limit < left.end { FIRST_EPOCH } else { replicas.of.epoch };
         while end < limit {
             match replicas.read(end, 1).await? {
                 ReadOutcome::Damaged => end = end.next(),
@@ -179,31 +192,31 @@ impl LogCopy {
     }
 }
 
-impl Replicas {
+impl Reach<'_> {
     /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
     async fn offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
-        match self.ask(&self.leader, PartitionRequest::Offsets).await? {
+        match self.ask(&self.of.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
             Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
             Err(PartitionRequestError::NotAvailable) => Ok(None),
-            Err(error) => Err(CopyError::Refused(self.leader.clone(), error)),
+            Err(error) => Err(CopyError::Refused(self.of.leader.clone(), error)),
         }
     }
 
     /// Returns the start of the leader's log.
     async fn start(&self) -> Result<Offset, CopyError> {
-        let answer = self.ask(&self.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
+        let answer = self.ask(&self.of.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
         start_in(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected(),
-            Err(error) => CopyError::Refused(self.leader.clone(), error),
+            Err(error) => CopyError::Refused(self.of.leader.clone(), error),
         })
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
     async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let found = self.read_at(&self.leader, from, bytes).await?;
+        let found = self.read_at(&self.of.leader, from, bytes).await?;
         let mut failure = None;
-        for follower in self.followers.iter().filter(|_| matches!(found, ReadOutcome::Damaged)) {
+        for follower in self.of.followers.iter().filter(|_| matches!(found, ReadOutcome::Damaged)) {
             match self.read_at(follower, from, bytes).await {
                 Ok(sound @ ReadOutcome::Batches(_)) => return Ok(sound),
                 Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}
@@ -214,7 +227,7 @@ impl Replicas {
     }
 
     async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.leader };
+        let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.of.leader };
         match self.ask(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
@@ -235,7 +248,7 @@ impl Replicas {
         address: &PeerName,
         ask: PartitionRequest,
     ) -> Result<Result<Answer, PartitionRequestError>, CopyError> {
-        let request = Request::Ask { partition: self.partition, epoch: Some(self.epoch), ask };
+        let request = Request::Ask { partition: self.of.partition, epoch: Some(self.of.epoch), ask };
         match self.client.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
@@ -244,13 +257,13 @@ impl Replicas {
     }
 
     fn unexpected(&self) -> CopyError {
-        CopyError::Unexpected(self.leader.clone())
+        CopyError::Unexpected(self.of.leader.clone())
     }
 }
 
 /// The reason why a step of a copy has failed. The copy may be retried.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CopyError {
+pub(crate) enum CopyError {
     #[error("the leader does not have the records")]
     Missing,
     #[error("the leader has sent other records")]
@@ -275,28 +288,30 @@ pub(super) enum CopyError {
     Client(#[from] ClientError),
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "quic-base"))]
 mod tests {
     use super::*;
     use crate::base::id::TopicId;
-    use crate::quic::client::tests::script::{Cluster, Told, address, batch, consumed, damaged, id, offsets};
+    use crate::quic::client::tests::script::{
+        Cluster as Script, Told, address, batch, consumed, damaged, id, offsets,
+    };
 
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 
     /// Runs one step against a leader without followers.
     async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<What>, CopyError> {
-        let client = Cluster::default().answers(answers.to_vec()).client();
+        let client = Script::default().answers(answers.to_vec()).client();
+        tokio::time::advance(REPAIR_WAIT).await;
         let (epoch, leader) = (LeaderEpoch::new(epoch), address(id(1)));
-        copy.step(&Replicas { client, partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 })
-            .await
+        let of = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 };
+        copy.step(&Reach { client: &client, of }).await
     }
 
     /// Returns a copy that has begun in epoch 3, and no longer waits for a repair.
     async fn begun(start: u64, end: u64) -> LogCopy {
         let mut copy = LogCopy::new(PARTITION);
         step(&mut copy, 3, &[offsets(start, end)]).await.unwrap();
-        copy.failing_since = Some(Instant::now());
-        tokio::time::advance(REPAIR_WAIT).await;
+        copy.failing_since = Some(Instant::ORIGIN);
         copy
     }
 

@@ -1,0 +1,143 @@
+//! The requests that [`Request`] has no variant for, and the contents of their replies.
+//!
+//! A client of your own sends them like any other request. The methods of [`Reply`] return `None` for any other reply, such as a
+//! rejection.
+
+use crate::application::access::{Change, Policy, PolicyError};
+use crate::base::codec;
+use crate::base::id::{LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use crate::cluster_state::session::{Release, SessionPage, SessionSelector, Termination};
+use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
+use crate::node::{Reply, Request};
+use crate::partition::metadata::{Command, FactorChange, Metadata, TopicSpec};
+use crate::partition::planning::{self, AssignError};
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, PartitionRequestError};
+
+impl Request {
+    /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.
+    #[must_use]
+    pub fn snapshot() -> Request {
+        NodeRequest::Snapshot.into()
+    }
+
+    /// Creates a request that limits the scrub of a node until it restarts.
+    ///
+    /// See `docs/operate/disk-problems.md#damaged-disk`.
+    ///
+    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
+    #[must_use]
+    pub fn scrub_rate(bytes_per_second: u64) -> Request {
+        NodeRequest::ScrubRate(bytes_per_second).into()
+    }
+
+    /// Creates a request that sets the priority of a node until it restarts.
+    ///
+    /// See `docs/internals/consensus.md#leader-eligibility`.
+    ///
+    /// The fit voter with the highest priority becomes the leader. The default is 0. Only operators and members may send the request.
+    #[must_use]
+    pub fn priority(priority: u8) -> Request {
+        NodeRequest::Priority(priority).into()
+    }
+
+    /// Creates a request that changes the replication factor of a topic, if its configuration still has this `version`.
+    ///
+    /// It needs feature level 7, and the leader. The reply is [`Reply::Done`](crate::node::Reply::Done) once the entry is applied,
+    /// or a refusal in [`Reply::Ordered`](crate::node::Reply::Ordered). After a concurrent change, the entry has no effect.
+    #[must_use]
+    pub fn set_replication_factor(topic: TopicId, version: u32, replicas: u16) -> Request {
+        NodeRequest::SetFactor(FactorChange { topic, version, replicas }).into()
+    }
+
+    /// Creates a request for a new topic, whose replicas it places by the [metadata](Reply::metadata).
+    ///
+    /// The reply is [`Reply::Ordered`]. The other changes of topics are variants of [`Command`].
+    ///
+    /// # Errors
+    ///
+    /// [`AssignError`] if too few nodes are active, as in the first seconds of a cluster.
+    pub fn create_topic(
+        metadata: &Metadata,
+        spec: TopicSpec,
+        partitions: u32,
+    ) -> Result<Request, AssignError> {
+        let assignments = planning::assign(metadata, &spec.name, (0, partitions), spec.replicas)?;
+        Ok(Request::metadata(Command::CreateTopic { spec, assignments }))
+    }
+
+    /// Creates a request that deletes the batches of a partition that end at or before an offset.
+    ///
+    /// Send it to the leader of the partition in this epoch, and read the reply with [`Reply::partition_answer`]. Draw `nonce`
+    /// at random for each attempt. The request is idempotent, and needs feature level 5.
+    #[must_use]
+    #[doc(alias("trim", "truncate"))]
+    pub fn delete_records(partition: PartitionId, epoch: LeaderEpoch, before: Offset, nonce: u64) -> Request {
+        Request::exchange_of(nonce, partition, epoch, Question::Delete(before))
+    }
+
+    /// Creates a linearizable read of the access policy, for [`Reply::policy`]. Only operators may send it.
+    #[must_use]
+    pub fn policy() -> Request {
+        NodeRequest::Policy.into()
+    }
+
+    /// Creates a request that changes the access policy. Only operators may send it.
+    ///
+    /// It needs the leader. The reply is [`Reply::Done`], or has a [`policy_error`](Reply::policy_error).
+    #[must_use]
+    pub fn change_policy(change: Change) -> Request {
+        NodeRequest::ChangePolicy(change).into()
+    }
+
+    /// Creates a request for a page of the sessions from an ID on, for [`Reply::sessions`]. Only operators may send it.
+    #[must_use]
+    pub fn sessions(selector: SessionSelector, from: LogIndex) -> Request {
+        NodeRequest::Access(AccessQuery::Sessions(selector, from)).into()
+    }
+
+    /// Creates a request that ends at most 1,024 sessions of others. Its sender and its reply are those of
+    /// [`change_policy`](Request::change_policy).
+    #[must_use]
+    pub fn end_sessions(sessions: Vec<LogIndex>, release: Release) -> Request {
+        NodeRequest::EndSessions(Termination { sessions, release }).into()
+    }
+}
+
+impl Reply {
+    /// Decodes the reply to [`Request::Metadata`]: the index of the last applied entry, and the topics, partitions and nodes.
+    #[must_use]
+    pub fn metadata(&self) -> Option<(LogIndex, Metadata)> {
+        let Reply::Metadata { applied, state } = self else { return None };
+        Some((*applied, codec::decode_state(state).ok()?))
+    }
+
+    /// Returns the answer of a partition to [`Request::Ask`] or [`Request::delete_records`].
+    ///
+    /// A deletion has none if it has taken more than a second. Repeat it then.
+    #[must_use]
+    pub fn partition_answer(&self) -> Option<Result<Answer, PartitionRequestError>> {
+        if let Reply::Told(answer) = self {
+            return Some(answer.clone());
+        }
+        self.exchanged()?.answers.pop().map(|(_, answer)| answer)
+    }
+
+    /// Decodes the reply to [`Request::policy`].
+    #[must_use]
+    pub fn policy(&self) -> Option<Policy> {
+        self.decode_policy()
+    }
+
+    /// Returns the reason why [`Request::change_policy`] or [`Request::end_sessions`] has changed nothing.
+    #[must_use]
+    pub fn policy_error(&self) -> Option<PolicyError> {
+        self.node_answer()
+    }
+
+    /// Decodes the reply to [`Request::sessions`].
+    #[must_use]
+    pub fn sessions(&self) -> Option<SessionPage> {
+        if let AccessAnswer::Sessions(page) = self.node_answer()? { Some(page) } else { None }
+    }
+}

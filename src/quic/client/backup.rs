@@ -1,0 +1,165 @@
+//! The [backup of a running cluster](crate::storage::backup::online) through a [`Client`].
+
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::time::Duration;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::MutexGuard;
+
+use tokio::io::AsyncWrite;
+use tokio::sync::mpsc;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use super::{Client, Wire};
+use crate::base::id::{ClusterName, LogIndex, PeerName};
+use crate::base::time::Instant;
+use crate::client::{ClientError, Failure, Nodes};
+use crate::node::{Reply, Request};
+use crate::partition::metadata::Metadata;
+use crate::storage::backup::online::log_copy::{LogCopy, Replicas, Stepped};
+use crate::storage::backup::online::{self, Cluster, Pending, Sink};
+use crate::storage::backup::{BackupFile, OnGap, OnlineBackupError, Report};
+
+/// Number of times that a backup to a file is begun if its source fails.
+const ATTEMPTS_MAX: usize = 3;
+
+/// # Backups
+impl Client {
+    /// Backs up the cluster to a new file, which gets its name only when it is complete and durable.
+    ///
+    /// The backup has every command and every record that was acknowledged before this call, unless the cluster has
+    /// deleted it since. It needs an operator's certificate and a quorum. The client's timeout applies to each request,
+    /// and to the time for which a partition may be unavailable. See `docs/operate/backup.md`.
+    ///
+    /// # Errors
+    ///
+    /// [`OnlineBackupError`] if the file exists or the backup fails. No file is left behind.
+    pub async fn back_up_to_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
+        for _ in 1..ATTEMPTS_MAX {
+            match self.write_backup_file(path, on_gap).await {
+                Err(error @ OnlineBackupError::Interrupted { .. }) => {
+                    tracing::warn!("starting over: {error}")
+                }
+                ended => return ended,
+            }
+        }
+        self.write_backup_file(path, on_gap).await
+    }
+
+    /// Like [`back_up_to_file`](Self::back_up_to_file), but writes to a stream, and so cannot start over if a node fails.
+    ///
+    /// # Errors
+    ///
+    /// [`OnlineBackupError`] if the backup fails. The output then lacks its end, so it cannot be restored.
+    pub async fn back_up(
+        &self,
+        out: &mut (impl AsyncWrite + Unpin),
+        on_gap: OnGap,
+    ) -> Result<Report, OnlineBackupError> {
+        let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let write = async move {
+            while let Some(bytes) = receiver.recv().await {
+                let mut rest = &bytes[..];
+                while !rest.is_empty() {
+                    match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, rest)).await? {
+                        0 => return Err(io::ErrorKind::WriteZero.into()),
+                        written => rest = &rest[written..],
+                    }
+                }
+            }
+            poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
+        };
+        let (report, written) =
+            tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write);
+        written?;
+        report?
+    }
+
+    async fn write_backup_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
+        let path = path.to_owned();
+        let mut file =
+            spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
+        let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let written = spawn_blocking(move || {
+            core::iter::from_fn(|| receiver.blocking_recv())
+                .try_for_each(|bytes| file.write_all(&bytes))
+                .map(|()| file)
+        });
+        let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
+        let (file, report) = (written.await.map_err(io::Error::other)??, report??);
+        spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
+        Ok(report)
+    }
+
+    async fn copy_cluster(
+        &self,
+        mut sender: mpsc::Sender<Vec<u8>>,
+        on_gap: OnGap,
+    ) -> Result<Report, OnlineBackupError> {
+        online::copy(self, &mut sender, on_gap).await
+    }
+}
+
+impl Cluster for Client {
+    fn name(&self) -> ClusterName {
+        match &self.shared.wire {
+            Wire::Quic(connections) => connections.cluster.clone(),
+            Wire::Simulated(_, credentials) => credentials.identity().cluster.clone(),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Client::now(self)
+    }
+
+    fn patience(&self) -> Duration {
+        Client::patience(self)
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        self.shared.nodes()
+    }
+
+    fn draw_key(&self) -> u64 {
+        self.stream("export").draw()
+    }
+
+    fn sleep(&self, time: Duration) -> Pending<'_, ()> {
+        Box::pin(tokio::time::sleep(time))
+    }
+
+    fn attempt<'a>(
+        &'a self,
+        address: &'a PeerName,
+        request: Request,
+        timeout: Duration,
+    ) -> Pending<'a, Result<Reply, Failure>> {
+        Box::pin(Client::attempt(self, address, request, tokio::time::Instant::now() + timeout))
+    }
+
+    fn request<'a>(
+        &'a self,
+        address: &'a PeerName,
+        request: Request,
+    ) -> Pending<'a, Result<Reply, ClientError>> {
+        Box::pin(Client::request(self, address, request))
+    }
+
+    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {
+        Box::pin(Client::metadata(self))
+    }
+
+    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
+        // The set cancels its task when it is dropped.
+        let (client, mut task) = (self.clone(), JoinSet::new());
+        task.spawn(async move { copy.into_step(&client, replicas).await });
+        Box::pin(async move { task.join_next().await.expect("the set has a task").map_err(io::Error::other) })
+    }
+}
+
+impl Sink for mpsc::Sender<Vec<u8>> {
+    fn put(&mut self, bytes: Vec<u8>) -> Pending<'_, io::Result<()>> {
+        Box::pin(async { self.send(bytes).await.map_err(|_| io::ErrorKind::BrokenPipe.into()) })
+    }
+}

@@ -1,0 +1,43 @@
+//! Opens the data directory of a node that is about to start.
+
+use core::hash::BuildHasher as _;
+use std::path::Path;
+
+use super::{
+    Owner, SegmentStorage, StartReport, StorageError, SystemFolder, open_or_quarantine, quarantine_store,
+};
+use crate::node::Durable;
+
+/// Locks a data directory, which is created if it is missing, and recovers the segment log in it.
+///
+/// Start the node from the returned state, and do not call [`recover`](super::Storage::recover). A damaged log is
+/// [quarantined](open_or_quarantine), and the node then asks its cluster to add it again.
+///
+/// # Errors
+///
+/// [`StorageError`] if the directory is in use, belongs to another node, has an unsupported format, or cannot be accessed.
+pub fn open(
+    directory: &Path,
+    owner: &Owner,
+) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
+    let folder = SystemFolder::claim(directory)?;
+    let opened = open_folder(&folder, owner, std::hash::RandomState::new().hash_one(()))?;
+    folder.begin_service()?;
+    Ok(opened)
+}
+
+/// Opens the store. If it is corrupt or inconsistent, quarantines its files and opens an empty store.
+pub(crate) fn open_folder(
+    folder: &SystemFolder,
+    owner: &Owner,
+    salt: u64,
+) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
+    let report = StartReport::begin(folder);
+    let open = |folder| SegmentStorage::resume(folder, owner, salt, |progress| report.note(progress));
+    let (storage, durable) = open_or_quarantine(folder, open)?;
+    let Err(error) = durable.check(owner.node) else { return Ok((storage, durable)) };
+    tracing::error!("{error}; this node renames the files to damaged.* and asks its cluster to add it again");
+    drop(storage);
+    quarantine_store(folder)?;
+    open_or_quarantine(folder, open)
+}
