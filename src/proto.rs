@@ -10,6 +10,7 @@
 //! | a complete node: Raft, sessions, SWIM and partitions | [`NodeMachine`](node::NodeMachine) | [`tcp_node`](crate::guide::examples::tcp_node) |
 //! | membership and failure detection only | [`Swim`](swim::Swim) | [`udp_swim`](crate::guide::examples::udp_swim) |
 //! | consensus only | [`Raft`](raft::Raft) | |
+//! | the placement of keys only | [`HashRing`](crate::HashRing) | |
 //! | a client with sessions and retries | [`ClientMachine`](client::ClientMachine) | |
 //!
 //! `docs/develop/custom-driver.md` lists what your event loop must do.

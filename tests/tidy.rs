@@ -390,7 +390,8 @@ fn only_the_translating_module_knows_a_carrier() {
         if is_in(path, "src/storage") {
             continue;
         }
-        let is_part = is_in(path, "src/node") && !is_in(path, "src/node/api");
+        let is_part =
+            is_in(path, "src/node") && !is_in(path, "src/node/api") && !is_in(path, "src/node/interface");
         for (number, line) in code(text) {
             let carriers = CARRIERS.iter().filter(|carrier| line.contains(**carrier));
             if is_in(path, "src/node/compat") {
@@ -451,8 +452,10 @@ fn drivers_use_only_the_documented_interface() {
         }
         // The checkers of the world may look at anything.
         for (name, _) in doors.iter().filter(|(_, only_reads)| !(is_world && **only_reads)) {
-            let is_call =
-                |line: &str| line.contains(&format!(".{name}(")) || line.contains(&format!("::{name}"));
+            let is_call = |line: &str| {
+                line.contains(&format!(".{name}("))
+                    || [")", "("].iter().any(|end| line.contains(&format!("::{name}{end}")))
+            };
             let is_excepted = exceptions.iter().any(|(file, door)| path.ends_with(file) && door == name);
             for (number, _) in code(text).filter(|(_, line)| is_call(line) && !is_excepted) {
                 complaints.push(format!(

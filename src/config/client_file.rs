@@ -60,6 +60,16 @@ impl ClientFile {
         let credentials = CredentialFiles::single(path).read()?;
         let (mut addresses, mut lineage) = (Vec::new(), None);
         for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
+            // The line is not quoted, because the file has a key.
+            let label = line.split_once(':').map(|(label, _)| label.trim());
+            if label.is_some_and(|label| label.starts_with(char::is_alphanumeric))
+                && [ADDRESSES, LINEAGE].iter().all(|known| value_of(line, known).is_none())
+            {
+                tracing::warn!(
+                    "line {number} of {} is ignored: it begins with neither `{ADDRESSES}` nor `{LINEAGE}`",
+                    path.display()
+                );
+            }
             if let Some(text) = value_of(line, LINEAGE) {
                 lineage =
                     Some(text.parse().map_err(|error| unreadable(path, format!("line {number}: {error}")))?);

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::defaults::Completed;
 use super::directive::ENROLLED;
 use super::http::Port;
 use super::layout::{AUTHORITY, FIRST_TOKEN, MARK, has_store};
@@ -49,7 +50,7 @@ pub struct NodeFile {
     pub path: PathBuf,
     /// All settings.
     pub settings: Settings,
-    /// The settings that have no default.
+    /// The settings that are optional in `settings`, with their defaults.
     pub runnable: Runnable,
     /// Whether a node without peers bootstraps a cluster even if it cannot reach itself at its advertised address.
     ///
@@ -67,6 +68,10 @@ pub struct NodeFile {
     ///
     /// See `docs/internals/consensus.md#leader-eligibility`.
     pub priority: u8,
+    /// Path of the operator's certificate and key, without `.pem` and `.key`. They need not exist.
+    pub operator: PathBuf,
+    pub(super) key_warnings: Vec<String>,
+    completed: Completed,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
     pub(super) has_directive: bool,
 }
@@ -154,6 +159,8 @@ impl NodeFile {
 
     /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
     ///
+    /// This blocks for DNS lookups if it has to derive the advertised address.
+    ///
     /// # Errors
     ///
     /// [`NodeFileError::File`] if the file is unreadable or invalid, or lacks a required key.
@@ -161,8 +168,9 @@ impl NodeFile {
         let wrong =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
-        let Parsed { settings, scrub_rate, priority } =
+        let Parsed { mut settings, scrub_rate, priority, warnings } =
             Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
+        let completed = settings.complete(path).map_err(|problem| wrong(&problem))?;
         let runnable = settings.runnable().map_err(|error| wrong(&error))?;
         Ok(NodeFile {
             path: path.to_owned(),
@@ -172,8 +180,26 @@ impl NodeFile {
             authority: path.with_file_name(AUTHORITY),
             scrub_rate,
             priority,
+            operator: completed
+                .certs
+                .as_ref()
+                .map_or_else(|| path.with_file_name("operator"), |certs| certs.join("operator")),
+            key_warnings: warnings,
+            completed,
             has_directive: ENROLLED.is_in(&text),
         })
+    }
+
+    /// Reads the certificates of the node.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError`] if they are missing or unreadable, or belong to another cluster.
+    pub fn credentials(&self) -> Result<Credentials, NodeFileError> {
+        if let Some(problem) = self.settings.missing_certificates(&self.completed) {
+            return Err(NodeFileError::File { path: self.path.clone(), problem });
+        }
+        self.settings.credentials(&self.path, &self.runnable.tls.files())
     }
 
     /// Starts the node like [`RaftNode::from_file`]. The node's task calls `on_event`, which must not block.
@@ -219,8 +245,8 @@ impl NodeFile {
         };
         let operator = OperatorSource::Files(
             CredentialFiles {
-                certificate: self.path.with_file_name("operator.pem"),
-                key: self.path.with_file_name("operator.key"),
+                certificate: self.operator.with_extension("pem"),
+                key: self.operator.with_extension("key"),
                 ..self.runnable.tls.files()
             },
             RENEWAL_INTERVAL,
@@ -257,6 +283,7 @@ impl NodeFile {
                 lineage: self.expected_lineage(),
                 priority: self.priority,
                 scrub_rate: self.scrub_rate,
+                virtual_nodes: self.settings.partitioning.as_ref().map(|given| given.virtual_nodes),
                 first_election: None,
             },
             shared: Some(template::shared(&self.settings)),
@@ -269,13 +296,17 @@ impl NodeFile {
         if self.has_lost_its_data() {
             return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
         }
-        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let credentials = self.credentials()?;
+        if self.completed.has_derived_address {
+            let address = &self.runnable.advertise_address;
+            tracing::info!("this node advertises {address}; set advertise_address to use another address");
+        }
         if let Err(error) = credentials.verify() {
             // The node starts anyway, because it reloads the files as soon as they are replaced.
             tracing::error!("no peer accepts the certificate of this node: {error}");
         }
         self.protect(&credentials.identity().cluster).map_err(|error| RaftNodeError::Launch(error.into()))?;
-        for warning in self.missing_comments() {
+        for warning in self.warnings_of_file() {
             tracing::warn!("{warning}");
         }
         if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) && !self.is_new_joiner() {

@@ -65,8 +65,7 @@ impl NodeFile {
     }
 
     /// Returns a warning for each file of a node directory that lacks the comment which prevents a second bootstrap.
-    #[must_use]
-    pub fn missing_comments(&self) -> Vec<String> {
+    pub(super) fn missing_comments(&self) -> Vec<String> {
         if !self.is_in_folder() {
             return Vec::new();
         }

@@ -63,6 +63,15 @@ pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, Co
     MemoryBudget::new(to_usize(given.value)).ok_or_else(|| wrong("cluster.memory_bytes", given, &problem))
 }
 
+impl Section {
+    /// Returns whether it raises the limit on all connections, but leaves that on clients at its default.
+    pub(super) fn admits_only_more_nodes(&self) -> bool {
+        let default = ConnectionLimits::default().connections_max;
+        self.client_connections_max.is_none()
+            && self.connections_max.as_ref().is_some_and(|all| to_usize(all.value) > default)
+    }
+}
+
 /// Returns the limits on connections.
 pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
     let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;

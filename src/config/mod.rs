@@ -14,6 +14,7 @@
 
 mod client_file;
 mod data;
+mod defaults;
 mod directive;
 mod edit;
 mod effective;
@@ -25,6 +26,7 @@ mod joining;
 mod layout;
 mod limits;
 mod members;
+mod notes;
 mod offline;
 mod partitioning;
 mod paths;
@@ -69,7 +71,7 @@ pub use self::template::{NodeOptions, check_address};
 
 /// The validated settings of a configuration file.
 ///
-/// Some settings that a node needs to start are optional here. [`Settings::runnable`] checks that they are present.
+/// Some settings that a node needs to start are optional here. [`NodeFile::read`] gives them their defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// ID of this node.
@@ -119,7 +121,7 @@ pub struct GossipSettings {
     pub zone: u16,
 }
 
-/// The settings that a node needs to start and that have no default.
+/// The settings that a node needs to start, and that are optional in [`Settings`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Runnable {
     /// Address that other nodes and clients connect to.
@@ -179,9 +181,9 @@ fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cluster {
-    node_id: Spanned<u64>,
+    node_id: Option<Spanned<u64>>,
     name: Option<Spanned<String>>,
-    bind_address: Spanned<String>,
+    bind_address: Option<Spanned<String>>,
     advertise_address: Option<Spanned<String>>,
     data_dir: Option<Spanned<PathBuf>>,
     rack: Option<String>,
@@ -244,6 +246,7 @@ struct Parsed {
     settings: Settings,
     scrub_rate: Option<u64>,
     priority: u8,
+    warnings: Vec<String>,
 }
 
 impl Parsed {
@@ -254,7 +257,8 @@ impl Parsed {
             .as_ref()
             .and_then(|section| section.scrub_bytes_per_s.as_ref().map(|rate| rate.value));
         let priority = cluster.raft.priority;
-        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate, priority })
+        let warnings = notes::of_keys(&cluster);
+        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate, priority, warnings })
     }
 }
 
@@ -269,6 +273,7 @@ impl Settings {
     }
 
     fn of_section(cluster: Cluster, folder: &Path) -> Result<Settings, ConfigError> {
+        let (node_id, bind_address) = required(&cluster)?;
         let timing = timing(&cluster.raft)?;
         let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
         let limits = limits::of_requests(
@@ -284,10 +289,10 @@ impl Settings {
             .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
             .transpose()?;
         let recorder = recorder::read(&cluster.recorder, memory)?;
-        let node_id = NodeId::new(cluster.node_id.value)
-            .ok_or_else(|| wrong("cluster.node_id", &cluster.node_id, "0 is not a node id: use 1 or more"))?;
+        let node_id = NodeId::new(node_id.value)
+            .ok_or_else(|| wrong("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
         let name = cluster.name.as_ref().map(|name| parsed("cluster.name", name)).transpose()?;
-        let bind_address = listening("cluster.bind_address", &cluster.bind_address)?;
+        let bind_address = listening("cluster.bind_address", bind_address)?;
         let advertise_address = advertise_address(&cluster, bind_address)?;
         let peers = peers(&cluster.raft, advertise_address.as_ref())?;
         let gossip = gossip(&cluster, bind_address)?;
@@ -315,7 +320,7 @@ impl Settings {
         })
     }
 
-    /// Returns the settings that a node needs to start and that have no default.
+    /// Returns the settings that a node needs to start, without the defaults of [`NodeFile::read`].
     ///
     /// # Errors
     ///
@@ -324,7 +329,7 @@ impl Settings {
         let missing = |key: &str, problem: &str| ConfigError {
             key: key.to_owned(),
             line: None,
-            problem: format!("missing, and there is no safe default: {problem}"),
+            problem: format!("missing: {problem}"),
         };
         let advertise_address = self.advertise_address.clone().ok_or_else(|| {
             let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
@@ -453,6 +458,23 @@ fn explain(error: &str, source: Option<&str>) -> String {
         Some(source) => format!("{}; the line reads {:?}", redact(what), redact(source.trim())),
         None => what.to_owned(),
     }
+}
+
+/// Returns the two keys that have no default, or an error that names all that are missing.
+fn required(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
+    cluster.node_id.as_ref().zip(cluster.bind_address.as_ref()).ok_or_else(|| {
+        let keys = [
+            (cluster.node_id.is_none(), "`node_id: 1`"),
+            (cluster.bind_address.is_none(), "`bind_address: \"0.0.0.0:9093\"`"),
+        ];
+        let missing =
+            Vec::from_iter(keys.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, key)| key));
+        ConfigError {
+            key: "cluster".to_owned(),
+            line: None,
+            problem: format!("missing field: add {}", missing.join(" and ")),
+        }
+    })
 }
 
 fn timing(raft: &Raft) -> Result<Timing, ConfigError> {

@@ -124,7 +124,7 @@ impl NodeFile {
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         check_vacant(&folder)?;
-        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let credentials = self.credentials()?;
         check_none_answers(&backup, &credentials, &self.runnable.advertise_address)?;
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
@@ -202,7 +202,7 @@ impl NodeFile {
     }
 
     fn owner(&self) -> Result<Owner, NodeFileError> {
-        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let credentials = self.credentials()?;
         Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
     }
 
@@ -291,7 +291,7 @@ impl NodeFile {
         recovery: &ForcedRecovery,
         is_independent: bool,
     ) -> Result<(), OfflineError> {
-        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        let credentials = self.credentials()?;
         // If this directory is a copy, the original answers at its own address.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
         if is_independent {

@@ -10,6 +10,7 @@ use crate::node::Partitioning;
 use crate::partition::controller::{Settings, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;
 use crate::partition::planner::steps::Limits;
+use crate::partition::ring::VIRTUAL_NODES;
 use crate::partition::{replica, replicas};
 use crate::quic::MemoryBudget;
 
@@ -18,7 +19,7 @@ use crate::quic::MemoryBudget;
 pub struct PartitioningSettings {
     /// Settings of this node.
     pub node: Partitioning,
-    /// Number of points per node on the consistent hash ring.
+    /// Number of points per node on the consistent hash ring of a new cluster.
     pub virtual_nodes: u32,
     /// Default number of replicas per partition for new topics.
     pub replication_factor: u16,
@@ -52,8 +53,6 @@ pub(super) struct Section {
     pub(super) scrub_bytes_per_s: Option<Spanned<u64>>,
 }
 
-/// Default number of points of a node on the ring.
-const VIRTUAL_NODES: u32 = 128;
 /// Default number of replicas of a partition.
 const REPLICATION_FACTOR: u16 = 3;
 

@@ -25,21 +25,10 @@ pub fn prepare(
     founds: bool,
 ) -> NodeBuilder {
     let bind = settings.bind_address;
+    let config = config_of(&settings, &runnable, founds);
     let gossip =
         settings.gossip.map(|given| gossip(given, &runnable.advertise_address, bind.ip(), &credentials));
-    let address_cache_time =
-        if founds { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
-    let config = Config {
-        id: settings.node_id,
-        address: runnable.advertise_address,
-        peers: settings.peers,
-        timing: settings.timing,
-        limits: Limits { address_cache_time, ..settings.limits },
-        flow: Flow::default(),
-        votes: settings.votes,
-        gossip,
-        partitioning: settings.partitioning.map(|given| given.node),
-    };
+    let config = Config { gossip, ..config };
     let recorder = settings.recorder.map(|given| recorder::Settings {
         bytes: given.bytes,
         payloads: given.payloads,
@@ -47,6 +36,23 @@ pub fn prepare(
     });
     let (data_dir, limits) = (runnable.data_dir, settings.connections);
     NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
+}
+
+/// Returns the configuration of the node, without gossip.
+pub(super) fn config_of(settings: &Settings, runnable: &Runnable, founds: bool) -> Config {
+    let address_cache_time =
+        if founds { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
+    Config {
+        id: settings.node_id,
+        address: runnable.advertise_address.clone(),
+        peers: settings.peers.clone(),
+        timing: settings.timing.clone(),
+        limits: Limits { address_cache_time, ..settings.limits },
+        flow: Flow::default(),
+        votes: settings.votes,
+        gossip: None,
+        partitioning: settings.partitioning.as_ref().map(|given| given.node.clone()),
+    }
 }
 
 /// Returns the gossip configuration: the port of the file, on the host that other nodes dial.

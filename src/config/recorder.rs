@@ -30,6 +30,12 @@ pub(super) struct Section {
     payloads: Option<Payloads>,
 }
 
+impl Section {
+    pub(super) fn has_idle_keys(&self) -> bool {
+        self.enabled == Some(false) && (self.memory_bytes.is_some() || self.payloads.is_some())
+    }
+}
+
 /// Returns the settings, or `None` if the recorder is disabled.
 pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
     let bytes = match &given.memory_bytes {

@@ -195,11 +195,18 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn spelled_out(text: &str) -> Option<String> {
-    let Parsed { settings, scrub_rate, priority } = Parsed::read(text, Path::new("")).ok()?;
+    let Parsed { settings, scrub_rate, priority, .. } = Parsed::read(text, Path::new("")).ok()?;
     Some(settings.effective_with(scrub_rate, priority))
 }
 
-/// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.
+/// Returns whether the file has a line for this key, so that setting it adds none.
+fn is_written(text: &str, setting: &Setting) -> bool {
+    change(text, core::slice::from_ref(setting))
+        .is_some_and(|changed| changed.lines().count() == text.lines().count())
+}
+
+/// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
+/// does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
     let budget = settings.iter().filter(|it| is_budget(it) && it.value.parse::<u64>().is_ok());
     let text = &change(text, &missing(text, budget)).unwrap_or_else(|| text.to_owned());
@@ -210,6 +217,12 @@ pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
         is_plain && sections.any(|(_, own)| !own.contains(&it.key.as_str()))
     };
     let missing = missing(text, settings.iter().filter(is_inherited));
+    for Setting { section, key, value } in missing.iter().filter(|it| is_written(text, it)) {
+        tracing::warn!(
+            "`{}.{key}` becomes {value}, as in the cluster",
+            section.as_deref().unwrap_or_default()
+        );
+    }
     // Some keys are valid only together.
     change(text, &missing).unwrap_or_else(|| {
         missing.iter().fold(text.to_owned(), |text, it| {

@@ -449,3 +449,58 @@ fn times_take_units_and_do_not_overflow() {
         assert_eq!(error_of("ms: 1000", &format!("ms: {wrong}")).line, Some(11), "{wrong}");
     }
 }
+
+#[expect(clippy::disallowed_methods, reason = "the defaults depend on the place of a real file")]
+fn read_file(text: &str) -> (tempfile::TempDir, NodeFile) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("node.yaml");
+    std::fs::write(&path, text).unwrap();
+    (folder, NodeFile::read(&path).unwrap())
+}
+
+const SHORT: &str = "cluster:\n  node_id: 2\n  bind_address: \"0.0.0.0:9093\"\n";
+
+#[test]
+fn short_file_has_defaults_but_needs_certificates() {
+    let (folder, file) =
+        read_file(&format!("{SHORT}  raft: {{peers: [\"127.0.0.1:9093\", \"127.0.0.1:9094\"]}}\n"));
+    assert_eq!(file.runnable.advertise_address.as_str(), "127.0.0.1:9093");
+    assert_eq!(file.settings.peers, ["127.0.0.1:9094".parse().unwrap()].into());
+    assert_eq!(file.runnable.data_dir, folder.path().join("data-2"));
+    let error = file.credentials().unwrap_err().to_string();
+    for part in ["certs/ca.pem", "certs/node-2.pem", "certs/node-2.key", "rivven-cluster certs"] {
+        assert!(error.contains(part), "{error}");
+    }
+}
+
+#[test]
+fn all_missing_keys_are_named_at_once() {
+    let error = parse("cluster:\n  raft: {}\n").unwrap_err().to_string();
+    assert!(error.contains("node_id") && error.contains("bind_address"), "{error}");
+}
+
+#[test]
+fn setting_that_does_not_apply_causes_a_warning() {
+    let warnings = |keys: &str| {
+        read_file(&format!("{SHORT}  advertise_address: \"node2:9093\"\n  {keys}\n")).1.warnings()
+    };
+    assert_eq!(
+        warnings("gossip: {}\n  partitioning: {fence_delay_ms: 4000}\n  rack: a"),
+        Vec::<String>::new()
+    );
+    for (keys, expected) in [
+        ("rack: a", "rack has no effect"),
+        ("raft: {learner: true}", "learner"),
+        ("raft: {heartbeat_interval_ms: 25}", "rounded up"),
+        ("raft: {retained_bytes: 1GiB}", "10000 entries"),
+        ("raft: {snapshot_bytes: 64}", "only 64 bytes"),
+        ("limits: {connections_max: 10000}", "client_connections_max"),
+        ("recorder: {enabled: false, payloads: whole}", "enabled: false"),
+        ("partitioning: {fence_delay_ms: 4000}", "needs gossip"),
+        ("partitioning: {fetch_wait_max_ms: 5000}", "a quarter"),
+        ("partitioning: {unfence_hold_ms: 10min}", "at most 300s"),
+    ] {
+        let found = warnings(keys);
+        assert!(matches!(&found[..], [only] if only.contains(expected)), "{keys}: {found:?}");
+    }
+}

@@ -12,8 +12,7 @@
 //! | [`Observer`] | watches the node's inputs and outputs | [`Meter`], [`Watcher`], [`recorder::Recorder`] |
 //!
 //! [`Driver`] owns the node and runs the event loop, and other tasks reach it through a [`Handle`]. Production and the
-//! simulator's tokio-based world run the same driver, with different implementations of these traits. To drive a node
-//! without tokio, see `docs/develop/custom-driver.md`.
+//! simulator's tokio-based world run the same loop. To drive a node without tokio, see `docs/develop/custom-driver.md`.
 //!
 //! # Entry points
 //!

@@ -257,6 +257,8 @@ impl Core<'_> {
             self.state.repair.set_scrub_rate(self.cx.now, rate);
         }
         self.state.leadership.priority = options.priority;
+        self.cx.virtual_nodes =
+            options.virtual_nodes.filter(|count| *count != crate::partition::ring::VIRTUAL_NODES);
         self.first_election = options.first_election;
     }
 

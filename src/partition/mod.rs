@@ -56,7 +56,7 @@ mod rendezvous;
 pub mod replica;
 pub mod replicas;
 pub mod retention;
-mod ring;
+pub(crate) mod ring;
 pub(crate) mod spread;
 pub mod upkeep;
 

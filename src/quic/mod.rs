@@ -50,6 +50,7 @@ mod connection;
 mod gossip;
 mod join;
 mod node;
+pub(crate) mod own_address;
 mod renamed;
 mod server;
 mod signal;
@@ -72,8 +73,6 @@ pub use self::join::{JoinError, SharedSettings, Welcome};
 #[doc(hidden)]
 pub use self::node::boxed::{BoxedMachine, IndirectMachine};
 pub use self::node::builder::NodeBuilder;
-#[cfg(feature = "config-base")]
-pub(crate) use self::node::embedded::Embedded;
 pub use self::node::error::RaftNodeError;
 pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
 pub use self::node::memory::MemoryBudget;
@@ -82,6 +81,8 @@ pub use self::node::raft_node::RaftNode;
 pub use self::node::reachability::Reachability;
 pub use self::node::start::RaftNodeBuilder;
 pub use self::node::transport::{QuicTransport, TransportError};
+#[cfg(feature = "config-base")]
+pub(crate) use self::node::{embedded::Embedded, ignored};
 pub use self::server::limits::ConnectionLimits;
 pub use self::task::BoxFuture;
 pub use self::tls::authority::{Authority, development_authority};

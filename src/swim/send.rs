@@ -247,7 +247,8 @@ impl Swim {
         self.sender.last = self.now;
         self.tell_accused();
         let crowd = (self.news.len() / PIECES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
-        let fanout = (self.config.timing.gossip_fanout + crowd).min(FANOUT_MAX);
+        let fanout = self.config.timing.gossip_fanout;
+        let fanout = (fanout + crowd).min(FANOUT_MAX.max(fanout));
         for turn in 0..fanout {
             if self.news.len() == 0 {
                 return;

@@ -115,7 +115,11 @@ impl Swim {
             self.emit(Event::AddressChanged(record.id));
         }
         let description = |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
-        if description(&before) != description(record) {
+        // A member that restarts within a suspicion would otherwise cause no event.
+        let has_restarted = before.boot != record.boot
+            && before.address.port() != 0
+            && matches!(state, State::Alive | State::Suspect);
+        if description(&before) != description(record) || has_restarted {
             self.emit(Event::Updated(record.id));
         }
         place

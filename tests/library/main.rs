@@ -17,6 +17,7 @@ mod node_allocations;
 mod placement;
 mod quic;
 mod raft;
+mod sans_io;
 mod shared_map;
 mod state_on_disk;
 mod storage;

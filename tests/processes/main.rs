@@ -19,6 +19,7 @@ mod kv_cli;
 mod lineage;
 mod lock_holders;
 mod members_cli;
+mod other_authority;
 mod partitions_cli;
 mod partitions_load;
 #[cfg(target_os = "linux")]

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Once;
 use std::time::Duration;
 
 use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
@@ -65,7 +66,8 @@ impl Access {
     pub fn as_operator(&self) -> Access {
         let is_there =
             |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
-        let beside = Some(self.config.with_file_name("operator")).filter(is_there);
+        let of_node = || Some(NodeFile::read(&self.config).ok()?.operator).filter(is_there);
+        let beside = Some(self.config.with_file_name("operator")).filter(is_there).or_else(of_node);
         let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
         Access { config: self.config.clone(), operator: self.operator.clone().or(beside) }
     }
@@ -76,6 +78,12 @@ impl Access {
         let is_node = !ClientFile::is_at(&self.config) && (own.is_none() || self.config.exists());
         if !is_node {
             let path = own.unwrap_or(&self.config);
+            if *path != self.config && self.config != Path::new(crate::file::DEFAULT) {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    eprintln!("warning: --config is ignored, because --operator names a client's file")
+                });
+            }
             let mut files = CredentialFiles::single(path);
             if let (None, Some(holder)) = (own, &self.operator) {
                 [files.certificate, files.key] = ["pem", "key"].map(|it| holder.with_added_extension(it));
@@ -86,7 +94,10 @@ impl Access {
         let node = NodeFile::read(&self.config)?;
         let tls = &node.runnable.tls;
         let files = self.operator.as_ref().map_or_else(|| tls.files(), |holder| files_of(holder, tls));
-        let credentials = node.settings.credentials(&self.config, &files)?;
+        let credentials = match self.operator {
+            Some(_) => node.settings.credentials(&self.config, &files)?,
+            None => node.credentials()?,
+        };
         Ok(Cluster {
             addresses: node.addresses(),
             credentials,

@@ -26,8 +26,8 @@ pub struct Options {
     /// Name of the cluster: 1 to 63 characters from a-z, 0-9 and '-'.
     #[arg(long)]
     cluster: ClusterName,
-    /// Output directory; created if it does not exist.
-    #[arg(long, value_name = "DIR", value_parser = crate::values::created())]
+    /// Output directory; created if it does not exist. A node file without `tls` looks into `certs` beside it.
+    #[arg(long, value_name = "DIR", default_value = "certs", value_parser = crate::values::created())]
     out: PathBuf,
     /// IDs of the nodes, separated by commas.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3])]

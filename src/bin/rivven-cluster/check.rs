@@ -9,7 +9,6 @@ use rivven_cluster::config::{DataState, NodeFile, NodeFileError, check_address, 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::StartError;
 use rivven_cluster::primitives::redact;
-use rivven_cluster::primitives::to_u64;
 use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, SystemResolver};
 use rustix::fs::Access;
 use tokio::time::timeout;
@@ -38,19 +37,16 @@ type Finding = (String, Result<String, String>);
 
 pub async fn check(options: &Options) -> Result<(), Failure> {
     let file = NodeFile::read(&options.config)?;
-    let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
+    let credentials = file.credentials();
     // A key may have been pasted in place of a path.
     for line in file.effective().lines() {
         println!("{}", redact(line));
     }
-    for note in tiny_sizes(&file).into_iter().chain(tiny_times(&file)) {
-        eprintln!("note: {note}");
-    }
-    for warning in file.missing_comments() {
+    for warning in file.warnings() {
         eprintln!("warning: {warning}");
     }
     let mut problems = 0;
-    for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
+    for (what, found) in check_host(&file, credentials).into_iter().chain(check_names(&file).await) {
         match found {
             Ok(found) => eprintln!("{what}: {found}"),
             Err(problem) => {
@@ -66,65 +62,33 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Describes the sizes that are valid, but so small that their unit is probably missing.
-fn tiny_sizes(file: &NodeFile) -> Vec<String> {
-    let limits = &file.settings.limits;
-    let sizes = [
-        ("raft.snapshot_bytes", limits.snapshot_bytes),
-        ("raft.retained_bytes", limits.retained_bytes),
-        ("limits.command_bytes_max", to_u64(limits.command_bytes_max)),
-        ("limits.reads_bytes_max", to_u64(limits.reads_bytes_max)),
-        ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
-        ("partitioning.scrub_bytes_per_s", file.scrub_rate.unwrap_or_default()),
-    ];
-    let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
-    tiny.map(|(key, bytes)| {
-        format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
-    })
-    .collect()
-}
-
-/// Describes the times in milliseconds that were probably meant as seconds.
-fn tiny_times(file: &NodeFile) -> Vec<String> {
-    let settings = &file.settings;
-    let times = [
-        ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
-        ("gossip.suspect_timeout_ms", settings.gossip.as_ref().and_then(|it| it.timing.suspicion_min)),
-        (
-            "partitioning.replica_lag_max_ms",
-            settings.partitioning.as_ref().map(|it| it.node.replicas.replica.lag_max),
-        ),
-    ];
-    let tiny = times
-        .into_iter()
-        .filter_map(|(key, time)| Some((key, time?.as_millis())).filter(|(_, millis)| *millis < 100));
-    tiny.map(|(key, millis)| format!("{key} is only {millis} ms; write `{millis}s` if you mean that"))
-        .collect()
-}
-
 /// Warns of what `check` would find in a new directory. A port may be freed, and a DNS record created, before the node runs.
 pub async fn warn(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
     let names = timeout(SLOW, check_names(&file)).await.unwrap_or_default();
-    for (what, found) in check_host(&file, &credentials).into_iter().chain(names) {
+    for (what, found) in check_host(&file, Ok(credentials)).into_iter().chain(names) {
         if let Some(problem) = found.err() {
             eprintln!("warning: {what}: {problem}");
         }
     }
 }
 
-fn check_host(file: &NodeFile, credentials: &Credentials) -> Vec<Finding> {
+fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
     let NodeFile { settings, runnable, authority, .. } = file;
-    let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), false);
-    let is_accepted = credentials.verify().map_err(|error| error.to_string());
-    let is_valid = launch.check().map_err(|error| error.to_string());
-    let certificate = is_accepted.and(is_valid).map(|()| credentials.identity().to_string());
-    let mut findings = vec![(runnable.tls.cert.display().to_string(), certificate)];
-    let data = file.data_state(&credentials.identity().cluster);
+    let certificate = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
+        credentials.verify().map_err(|error| error.to_string())?;
+        let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), false);
+        launch.check().map_err(|error| error.to_string())?;
+        Ok(credentials.identity().to_string())
+    });
+    let mut findings = vec![(redact(&runnable.tls.cert.display().to_string()), certificate)];
+    let credentials = credentials.ok();
+    // Only the certificate tells to which cluster the data must belong.
+    let data = credentials.as_ref().map(|credentials| file.data_state(&credentials.identity().cluster));
     let port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
         Ok(()) => Ok("available on this host".to_owned()),
-        Err(error) if error.kind() == ErrorKind::AddrInUse && data == DataState::InUse => {
+        Err(error) if error.kind() == ErrorKind::AddrInUse && data == Some(DataState::InUse) => {
             Ok("the node uses it".to_owned())
         }
         Err(error) => Err(format!("cannot listen on this address: {error}")),
@@ -141,8 +105,12 @@ fn check_host(file: &NodeFile, credentials: &Credentials) -> Vec<Finding> {
             port(address, |it| TcpListener::bind(on_any_host(it)).map(drop)),
         ));
     }
-    findings.push((format!("data_dir {}", runnable.data_dir.display()), check_data(file, &data)));
-    if Authority::exists(authority) {
+    let data = data.map_or_else(
+        || check_writable(&runnable.data_dir).map(|()| "this user can write to it".to_owned()),
+        |data| check_data(file, &data),
+    );
+    findings.push((format!("data_dir {}", runnable.data_dir.display()), data));
+    if let Some(credentials) = credentials.as_ref().filter(|_| Authority::exists(authority)) {
         let issued = Authority::read(authority).and_then(|it| it.issue(credentials.identity().clone()));
         let signs =
             issued.and_then(|it| it.trusted_by(credentials)).map(|_| "it can sign joining nodes".to_owned());

@@ -265,12 +265,8 @@ impl Unattended {
             }
             sleep(PAUSE).await;
         }
-        let stored = NodeFile::read(path).ok().map(|file| file.runnable.advertise_address);
-        if let Some(stored) = stored.filter(|stored| stored != address) {
-            tracing::warn!(
-                "the node keeps its address {stored}; to use {address}, change advertise_address in {}",
-                path.display()
-            );
+        if let Ok(file) = NodeFile::read(path) {
+            self.warn_of_ignored_flags(&file, address);
         }
         // Not an error: after `init`, the file may hold a token of the previous cluster until this node can create a new one.
         if let Ok(Err(mismatch)) = read_token(token_file).map(|token| folder.check_token(&token)) {
@@ -280,6 +276,30 @@ impl Unattended {
             );
         }
         Ok(())
+    }
+
+    /// Warns of the flags that differ from the file of a node that is set up already.
+    fn warn_of_ignored_flags(&self, file: &NodeFile, address: &PeerName) {
+        let (path, settings) = (file.path.display(), &file.settings);
+        let stored = &file.runnable.advertise_address;
+        if stored != address {
+            tracing::warn!(
+                "the node keeps its address {stored}; to use {address}, change advertise_address in {path}"
+            );
+        }
+        for (is_ignored, flag, key) in [
+            (self.rack.is_some() && self.rack != settings.rack, "--rack", "rack"),
+            (
+                self.metrics.is_some() && self.metrics != settings.metrics_address,
+                "--metrics",
+                "metrics_address",
+            ),
+            (self.learner && settings.votes, "--learner", "raft.learner"),
+        ] {
+            if is_ignored {
+                tracing::warn!("{flag} applies only while a node is set up; change {key} in {path}");
+            }
+        }
     }
 }
 

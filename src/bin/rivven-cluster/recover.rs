@@ -81,7 +81,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
 
 /// Opens the store of a stopped node.
 pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
-    let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
+    let credentials = file.credentials()?;
     let owner = Owner { cluster: credentials.identity().cluster.clone(), node: file.settings.node_id };
     let folder = SystemFolder::claim(&file.runnable.data_dir)?;
     check_whole(&folder)?;

@@ -8,6 +8,7 @@ use rivven_cluster::driver::DriverError;
 use rivven_cluster::driver::recorder::Trigger;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::node::Halt;
+use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -94,6 +95,12 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     }
     let mut file = NodeFile::read(&options.config).map_err(|error| Stop::new(&error, true))?;
     file.founds = options.found;
+    if let Some(folder) = options.authority.as_ref().filter(|folder| !Authority::exists(folder)) {
+        tracing::warn!(
+            "{} has no ca.pem and ca.key, so this node signs no joining node until it has",
+            folder.display()
+        );
+    }
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
     let print = if options.json { print_json } else { print_text };

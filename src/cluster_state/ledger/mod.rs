@@ -33,6 +33,7 @@ use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, LEASES, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
+use crate::partition::ring::SIZED_RINGS;
 use crate::raft::{Change, Entry, Position, Step};
 
 /// Size of the length field at the start of a snapshot, in bytes.
@@ -61,6 +62,7 @@ pub struct ClusterState {
     policy: Policy,
     descent: Option<Descent>,
     coexistence: Coexistence,
+    virtual_nodes: Option<u32>,
 }
 
 impl ClusterState {
@@ -116,6 +118,11 @@ impl ClusterState {
 
     pub(crate) fn coexistence(&self) -> &Coexistence {
         &self.coexistence
+    }
+
+    /// Returns the number of virtual nodes on the hash ring, if the cluster was founded with one of its own.
+    pub(crate) fn virtual_nodes(&self) -> Option<u32> {
+        self.virtual_nodes
     }
 
     /// Returns the restrictions and revocations.
@@ -204,6 +211,10 @@ impl ClusterState {
                 self.descent.get_or_insert_with(|| Descent::gained_at(at.index));
             } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = wanted {
                 self.coexistence.note(*generation, members.iter().copied());
+            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = wanted {
+                if level < SIZED_RINGS {
+                    self.virtual_nodes.get_or_insert(*virtual_nodes);
+                }
             } else if let Call::Control(ControlEntry::Access(change)) = wanted {
                 self.policy.apply(change);
             } else if let Call::Control(ControlEntry::SetFactor(change)) = wanted {
@@ -308,7 +319,7 @@ impl ClusterState {
             &self.directory,
             &self.metadata,
             (&self.enrollment, self.id, &self.policy, self.descent.as_ref()),
-            &self.coexistence,
+            (&self.coexistence, self.virtual_nodes),
             |bytes| bytes.extend_from_slice(state),
         )
     }
@@ -320,13 +331,19 @@ impl ClusterState {
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
         let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
         let (policy, descent) = (self.policy.clone(), self.descent.clone());
-        let coexistence = self.coexistence.clone();
+        let (coexistence, virtual_nodes) = (self.coexistence.clone(), self.virtual_nodes);
         move |state| {
             let metadata = metadata.into_writable();
             let optional = (&enrollment, id, &policy, descent.as_ref());
-            write(rules.as_ref(), &sessions, &directory, &metadata, optional, &coexistence, |bytes| {
-                state.append_to(bytes)
-            })
+            write(
+                rules.as_ref(),
+                &sessions,
+                &directory,
+                &metadata,
+                optional,
+                (&coexistence, virtual_nodes),
+                |bytes| state.append_to(bytes),
+            )
         }
     }
 
@@ -349,7 +366,10 @@ impl ClusterState {
         let ((descent, exceptions), length) =
             rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let coexistence = rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let (coexistence, length) =
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
+        let virtual_nodes = rest.map(codec::decode_state).transpose().map_err(wrong)?;
         let mut sessions = Sessions::of_table(table);
         sessions.owners = Owners::restore(owners, exceptions);
         let restored = ClusterState {
@@ -362,6 +382,7 @@ impl ClusterState {
             policy,
             descent,
             coexistence,
+            virtual_nodes,
         };
         Ok((restored, state))
     }
@@ -442,7 +463,7 @@ fn write(
     directory: &Directory,
     metadata: &impl Serialize,
     (enrollment, id, policy, descent): (&Enrollment, Option<ClusterId>, &Policy, Option<&Descent>),
-    coexistence: &Coexistence,
+    (coexistence, virtual_nodes): (&Coexistence, Option<u32>),
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -451,7 +472,8 @@ fn write(
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
     let (owners, exceptions) = sessions.owners.stored();
-    let has_descent = descent.is_some() || !exceptions.is_empty() || !coexistence.is_empty();
+    let has_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
+    let has_descent = descent.is_some() || !exceptions.is_empty() || has_coexistence;
     if id.is_some() || !policy.is_empty() || !owners.is_empty() || has_descent {
         codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
@@ -460,8 +482,11 @@ fn write(
     if has_descent {
         codec::encode_into(&(descent, exceptions), &mut bytes);
     }
-    if !coexistence.is_empty() {
+    if has_coexistence {
         codec::encode_into(coexistence, &mut bytes);
+    }
+    if let Some(virtual_nodes) = virtual_nodes {
+        codec::encode_into(&virtual_nodes, &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES } else { length };

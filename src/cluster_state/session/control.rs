@@ -58,6 +58,9 @@ pub(crate) enum ControlEntry {
     RanBeside(Generation, BTreeSet<NodeId>),
     /// A change of the metadata that has no command. Needs feature level 7.
     SetFactor(FactorChange),
+    /// Gives the hash ring of a new cluster this many virtual nodes. It takes effect only before the raise to feature level 7, so
+    /// a client at that level knows that the number is final.
+    SizeRing(u32),
 }
 
 /// Holds the number of a variant that releases use for something other than a log entry. It has no value.

@@ -334,6 +334,7 @@ fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
         NodeRequest::Health | NodeRequest::Lineage | NodeRequest::AwaitApplied(_) => {
             ("status".into(), Logged::Nothing)
         }
+        NodeRequest::VirtualNodes => ("read the size of the ring".into(), Logged::Nothing),
         NodeRequest::Moves => ("list the moves".into(), Logged::Nothing),
         NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => {
             (format!("set the replication factor of topic {topic} to {replicas}").into(), Logged::Plain)

@@ -21,6 +21,8 @@ pub struct StartOptions {
     pub priority: u8,
     /// Bytes per second that the scrub reads, in place of the default.
     pub scrub_rate: Option<u64>,
+    /// Size of the hash ring that the clients of a new cluster use.
+    pub(crate) virtual_nodes: Option<u32>,
     /// Election timeout after the bootstrap, which a test cluster shortens.
     pub(crate) first_election: Option<Duration>,
 }

@@ -79,6 +79,7 @@ pub(super) enum Tagged {
     RepairsFound(Repairs),
     Moves,
     SetFactor(FactorChange),
+    VirtualNodes,
 }
 
 /// The length of an encoded state, and the size of its rows on disk, in bytes.

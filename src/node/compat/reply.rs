@@ -21,6 +21,7 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
             parts => envelope::encode(&parts),
         },
         NodeReply::Access(answer) => envelope::encode(answer),
+        NodeReply::VirtualNodes(count) => envelope::encode(count),
         NodeReply::Moves(moves) => envelope::encode(moves),
         NodeReply::PolicyError(error) => envelope::encode(error),
         NodeReply::Exchanged(exchanged) => return Reply::of_exchanged(exchanged),

@@ -59,6 +59,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
         Tagged::EndSessions(termination) => NodeRequest::EndSessions(termination),
         Tagged::Access(query) => NodeRequest::Access(query),
+        Tagged::VirtualNodes => NodeRequest::VirtualNodes,
         Tagged::Moves => NodeRequest::Moves,
         Tagged::SetFactor(change) => NodeRequest::SetFactor(change),
         Tagged::RoomIsBack
@@ -96,6 +97,7 @@ impl NodeRequest {
             NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
             NodeRequest::EndSessions(termination) => Tagged::EndSessions(termination),
             NodeRequest::Access(query) => Tagged::Access(query),
+            NodeRequest::VirtualNodes => Tagged::VirtualNodes,
             NodeRequest::Moves => Tagged::Moves,
             NodeRequest::SetFactor(change) => Tagged::SetFactor(change),
         })

@@ -52,6 +52,8 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) cluster_state: ClusterState,
     /// Lineage of the only cluster that this node may join.
     pub(super) expected_lineage: Option<Lineage>,
+    /// Size of the hash ring, if this node founds a cluster and it is not the default.
+    pub(super) virtual_nodes: Option<u32>,
     pub(super) access: LoggedPolicy,
     /// Latest snapshot, once the cluster has formed.
     pub(super) snapshot: Option<Snapshot>,
@@ -103,6 +105,7 @@ impl<R, J> Context<R, J> {
             swim: self.swim.clone(),
             cluster_state: self.cluster_state.clone(),
             expected_lineage: self.expected_lineage,
+            virtual_nodes: self.virtual_nodes,
             access: self.access.clone(),
             snapshot: self.snapshot.clone(),
             applied: self.applied,
@@ -147,6 +150,7 @@ impl Context {
             swim: None,
             cluster_state: ClusterState::default(),
             expected_lineage: None,
+            virtual_nodes: None,
             access: LoggedPolicy { secret: seed.stream("fingerprints", 0).draw(), ..LoggedPolicy::default() },
             snapshot: None,
             applied: LogIndex::default(),

@@ -11,7 +11,7 @@
 //! | `tidying` | The schedule of the store's maintenance |
 //! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
 //! | `inspect` | The read-only methods, which both have |
-//! | `offload` | The methods that move the state machine into jobs |
+//! | `offload` | The methods that move the calls of the state machine into jobs |
 
 mod drain;
 pub(super) mod input;

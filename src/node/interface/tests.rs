@@ -551,7 +551,7 @@ fn work_without_a_result_is_reported_once_after_half_a_minute() {
         driven.pass(10 * SECOND);
         forget(&mut driven);
         driven.pass(30 * SECOND);
-        assert!(driven.violations().is_empty());
+        assert!(driven.violations().is_empty(), "{:?}", driven.outputs);
         driven.pass(10 * SECOND);
         assert_eq!(driven.violations(), [9]);
         driven.pass(60 * SECOND);

@@ -97,6 +97,8 @@ pub(crate) enum NodeRequest {
     Moves,
     /// The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
     SetFactor(FactorChange),
+    /// Return the size of the hash ring, with a linearizable read.
+    VirtualNodes,
 }
 
 /// A question about callers and their access. New variants come last.
@@ -142,6 +144,7 @@ pub(crate) enum NodeReply<'a> {
     PolicyError(&'a PolicyError),
     Access(&'a AccessAnswer),
     Moves(&'a MoveList),
+    VirtualNodes(Option<u32>),
     Exchanged(&'a Exchanged),
 }
 

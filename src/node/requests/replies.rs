@@ -71,6 +71,8 @@ pub(in crate::node) enum ReadRequest {
         /// Last index that the caller has.
         after: LogIndex,
     },
+    /// Size of the hash ring.
+    VirtualNodes,
     /// Status of the node.
     Status,
     /// Request whose answer is already known.
@@ -91,6 +93,7 @@ impl ReadRequest {
             ReadRequest::State(query) => query.bytes.len(),
             ReadRequest::Applied
             | ReadRequest::Policy
+            | ReadRequest::VirtualNodes
             | ReadRequest::Access(..)
             | ReadRequest::Metadata
             | ReadRequest::News { .. }

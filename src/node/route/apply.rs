@@ -211,7 +211,10 @@ impl Core<'_> {
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
             ControlEntry::SetFactor(change) => self.note_factor_change(change),
-            ControlEntry::Identify(_) | ControlEntry::BeginLineage(_) | ControlEntry::RanBeside(..) => {}
+            ControlEntry::Identify(_)
+            | ControlEntry::BeginLineage(_)
+            | ControlEntry::RanBeside(..)
+            | ControlEntry::SizeRing(_) => {}
         }
     }
 

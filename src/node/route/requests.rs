@@ -115,6 +115,7 @@ impl Core<'_> {
             NodeRequest::Policy => return self.handle_query(id, ReadRequest::Policy),
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
+            NodeRequest::VirtualNodes => return self.handle_query(id, ReadRequest::VirtualNodes),
             NodeRequest::Moves => self.state.control.list_moves(&mut self.cx),
             NodeRequest::SetFactor(change) => return self.change_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),

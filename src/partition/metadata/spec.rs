@@ -27,8 +27,8 @@ pub enum Recovery {
     /// The partition stays without a leader until an operator requests an unclean election.
     #[default]
     Manual,
-    /// Reserved for electing the formerly eligible replica with the most records. This is not implemented, and behaves
-    /// like [`Recovery::Manual`].
+    /// The same as [`Recovery::Manual`].
+    #[deprecated(note = "it acts like `Manual`; use that")]
     Balanced,
     /// An active replica is elected automatically, preferably one that was eligible. Records that it lacks are lost.
     Unclean,

@@ -17,8 +17,9 @@ use crate::base::time::Instant;
 use crate::client::{ClientError, Failure, Nodes};
 use crate::node::{Reply, Request};
 use crate::partition::metadata::Metadata;
-use crate::storage::backup::online::log_copy::{LogCopy, Replicas, Stepped};
-use crate::storage::backup::online::{self, Cluster, Pending, Sink};
+use crate::storage::backup::online::cluster::{Cluster, Pending};
+use crate::storage::backup::online::log_copy::{Copier, LogCopy, Replicas, Stepped};
+use crate::storage::backup::online::{self, Sink};
 use crate::storage::backup::{BackupFile, OnGap, OnlineBackupError, Report};
 
 /// Number of times that a backup to a file is begun if its source fails.
@@ -149,7 +150,9 @@ impl Cluster for Client {
     fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {
         Box::pin(Client::metadata(self))
     }
+}
 
+impl Copier for Client {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
         // The set cancels its task when it is dropped.
         let (client, mut task) = (self.clone(), JoinSet::new());

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::quic::own_address;
 use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Gossip;
@@ -45,7 +47,9 @@ pub struct SwimConfig {
     pub node_id: u64,
     /// Address to listen on.
     pub bind_addr: SocketAddr,
-    /// The address that other members dial. Defaults to the bound address, and is required if that is a wildcard.
+    /// The address that other members dial. Defaults to the bound address.
+    ///
+    /// If that is a wildcard, the member advertises the address from which this host reaches its seeds, and logs it.
     pub advertise_addr: Option<SocketAddr>,
     /// The seed members to join through, as `host:port`.
     ///
@@ -53,7 +57,7 @@ pub struct SwimConfig {
     /// See `docs/develop/gossip.md#seeds`.
     #[doc(alias = "seeds")]
     pub known_peers: Vec<PeerName>,
-    /// The interval between two probes in milliseconds, at least 10. Defaults to 1000.
+    /// The interval between two probes in milliseconds, at least 10. With 1000, the default, `timing` decides.
     pub protocol_period_ms: u64,
     /// The minimum time that a suspect has to refute the suspicion, in milliseconds.
     ///
@@ -71,7 +75,7 @@ pub struct SwimConfig {
     /// With `None`, the default, the [development CA](development_authority) of this process issues them. The member
     /// can then reach only members in the same process.
     pub credentials: Option<Credentials>,
-    /// The remaining timing settings. Defaults to [`Timing::LAN`].
+    /// All timing settings, of which the two fields in milliseconds override theirs. Defaults to [`Timing::LAN`].
     pub timing: Timing,
 }
 
@@ -123,8 +127,8 @@ pub enum SwimNodeError {
         /// Error of the system.
         reason: std::io::Error,
     },
-    /// The advertised address is a wildcard, which others cannot dial. Set `advertise_addr`.
-    #[error("other members cannot dial {0}: set advertise_addr")]
+    /// The address is a wildcard, which others cannot dial, and this host has no one address that could replace it.
+    #[error("other members cannot dial {0}: set advertise_addr to the address at which they reach this host")]
     Wildcard(SocketAddr),
     /// The advertised address and the listening address are of different families (IPv4 and IPv6).
     #[error(
@@ -227,9 +231,21 @@ impl SwimNode {
     /// # Errors
     ///
     /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
-    pub async fn new(config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
-        let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let environment = Environment::system(config.bind_addr).map_err(bind)?;
+    pub async fn new(mut config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
+        let address = config.bind_addr;
+        let bind = |reason| SwimNodeError::Bind { address, reason };
+        let environment = Environment::system(address).map_err(bind)?;
+        let listening = environment.socket.local_addr().map_err(bind)?;
+        if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
+            let seeds = config.known_peers.clone();
+            let derived = spawn_blocking(move || own_address::derive(listening, &seeds)).await;
+            let address = derived.map_err(|_| SwimNodeError::Stopped)?.map_err(|reason| {
+                tracing::error!("{reason}");
+                SwimNodeError::Wildcard(listening)
+            })?;
+            tracing::info!("this member advertises {address}; set advertise_addr to use another address");
+            config.advertise_addr = Some(address);
+        }
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
     }
 
@@ -422,6 +438,35 @@ fn identify(
     Ok((id, cluster, credentials))
 }
 
+/// Returns the timing, with the two fields in milliseconds applied unless they have their defaults.
+fn timing(config: &SwimConfig) -> Timing {
+    let suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms)).filter(|min| !min.is_zero());
+    let given = Timing { suspicion_min: suspicion_min.or(config.timing.suspicion_min), ..config.timing };
+    let with_period =
+        |period: Duration| Timing { period, probe_timeout: given.probe_timeout.min(period / 2), ..given };
+    let period = Duration::from_millis(config.protocol_period_ms);
+    let candidates =
+        if period == Timing::LAN.period { vec![given, with_period(given.period)] } else { Vec::new() };
+    let timing = candidates
+        .into_iter()
+        .find(|timing| timing.validate().is_ok())
+        .unwrap_or_else(|| with_period(period));
+    if ![timing.period, Timing::LAN.period].contains(&given.period) {
+        tracing::warn!(
+            "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
+            given.period,
+            timing.period
+        );
+    }
+    if ![timing.probe_timeout, Timing::LAN.probe_timeout].contains(&given.probe_timeout) {
+        tracing::warn!(
+            "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
+            timing.probe_timeout
+        );
+    }
+    timing
+}
+
 fn plan(
     config: &SwimConfig,
     id: NodeId,
@@ -429,14 +474,7 @@ fn plan(
     address: SocketAddr,
     boot: u32,
 ) -> Result<Config, SwimNodeError> {
-    let period = Duration::from_millis(config.protocol_period_ms);
-    let suspicion_min = Duration::from_millis(config.suspect_timeout_ms);
-    let timing = Timing {
-        period,
-        probe_timeout: config.timing.probe_timeout.min(period / 2),
-        suspicion_min: Some(suspicion_min).filter(|min| !min.is_zero()).or(config.timing.suspicion_min),
-        ..config.timing
-    };
+    let timing = timing(config);
     let own = |peer: &PeerName| peer.as_str() == address.to_string();
     let plan = Config {
         zone: config.zone,
@@ -471,5 +509,15 @@ mod tests {
             member.set_metadata(vec![0; METADATA_MAX + 1]).await,
             Err(SwimNodeError::Config(_))
         ));
+    }
+
+    #[test]
+    fn preset_applies_unless_a_field_in_milliseconds_overrides_it() {
+        let wan = SwimConfig { timing: Timing::WAN, ..SwimConfig::default() };
+        assert_eq!(timing(&wan), Timing::WAN);
+        let faster = timing(&SwimConfig { protocol_period_ms: 200, ..wan });
+        assert_eq!((faster.period.as_millis(), faster.probe_timeout.as_millis()), (200, 100));
+        let invalid = Timing { period: Duration::ZERO, ..Timing::LAN };
+        assert_eq!(timing(&SwimConfig { timing: invalid, ..SwimConfig::default() }), Timing::LAN);
     }
 }

@@ -45,8 +45,31 @@ impl NodeBuilder {
     }
 
     /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
+    ///
+    /// It replaces `snapshot_bytes`, `retained_bytes`, `reads_bytes_max`, `callers_bytes_max`, `tail_bytes`, `unwritten_bytes_max`
+    /// and the recorder's `bytes`. To keep a value of your own for one of them, set it afterwards.
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
+        let sizes = |builder: &NodeBuilder| {
+            let (limits, replicas) =
+                (builder.config.limits, builder.config.partitioning.as_ref().map(|given| given.replicas));
+            let caches = replicas.map(|replicas| (replicas.tail_bytes, replicas.unwritten_bytes_max));
+            (
+                limits.snapshot_bytes,
+                limits.retained_bytes,
+                limits.reads_bytes_max,
+                builder.limits.callers_bytes_max,
+                caches,
+            )
+        };
+        let mut plain = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
+        plain.config.limits = crate::node::Limits::default();
+        plain.config.partitioning = plain.config.partitioning.map(|_| crate::node::Partitioning::default());
+        if sizes(&self) != sizes(&plain) {
+            tracing::warn!(
+                "the memory budget replaces the sizes of caches and queues that were set before it"
+            );
+        }
         self.config.limits = budget.limits(self.config.limits);
         self.limits = budget.connections(self.limits);
         if let Some(given) = &mut self.config.partitioning {

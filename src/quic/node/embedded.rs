@@ -4,6 +4,7 @@
 //! erases these types first, and the rest of the start is compiled once, in this library.
 
 use super::expiry_gauge::ExpiryGauge;
+use super::ignored::Comparison;
 use super::lineage_notifier::LineageNotifier;
 use super::reachability::Tracker;
 use super::settings::NodeSettings;
@@ -67,8 +68,9 @@ where
             state_machine,
             now,
         )?;
+        let comparison = Comparison::new(&settings.config, settings.options.virtual_nodes);
         Ok(Box::new(|Observers { recorder, expiry, watcher, of_owner }| {
-            Box::new(Observed::new(node, ((recorder, expiry), (watcher, (observer, of_owner)))))
+            Box::new(Observed::new(node, ((recorder, (expiry, comparison)), (watcher, (observer, of_owner)))))
         }))
     }
 }

@@ -56,6 +56,9 @@ pub enum RaftNodeError {
         "this node has no operator certificate: put operator.pem and operator.key next to its file, or use `RaftNode::client_as`"
     )]
     NoOperator,
+    /// The node listens on a wildcard, and cannot tell at which address its peers reach it.
+    #[error("{0}: put the address at which the peers reach this node into `addresses`")]
+    NoOwnAddress(String),
 }
 
 impl RaftNodeError {
@@ -70,6 +73,7 @@ impl RaftNodeError {
             | RaftNodeError::Port { .. }
             | RaftNodeError::Name(_)
             | RaftNodeError::NoOperator
+            | RaftNodeError::NoOwnAddress(_)
             | RaftNodeError::Timing(_) => true,
             RaftNodeError::Credentials(_)
             | RaftNodeError::Endpoint(_)

@@ -11,6 +11,7 @@ pub(super) mod control;
 pub(super) mod embedded;
 mod ending;
 pub(super) mod error;
+pub(crate) mod ignored;
 pub(super) mod launch;
 mod lineage_notifier;
 pub(super) mod link;

@@ -3,7 +3,7 @@
 use core::ops::Range;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::launch::system;
@@ -13,11 +13,12 @@ use crate::base::primitives::saturating_u64;
 use crate::driver::recorder;
 use crate::node::{Caller, Config, Limits, Partitioning};
 use crate::quic::tls::authority::development_authority;
-use crate::quic::{Credentials, Identity, MemoryBudget, NodeBuilder, RaftNodeError, resolve};
+use crate::quic::{Credentials, Identity, MemoryBudget, NodeBuilder, RaftNodeError, own_address, resolve};
 use crate::raft::Timing;
 
 /// Default base port. Node `n` listens on this port plus `n`.
 const BASE_PORT: u16 = 9093;
+const DEVELOPMENT: &str = "development";
 
 /// The configuration of a [`RaftNode`](crate::RaftNode).
 ///
@@ -85,8 +86,9 @@ pub struct RaftConfig {
     pub base_port: u16,
     /// The addresses of this node and its peers by ID, as `host:port`. The node listens on its own address.
     ///
-    /// The node advertises its own address to the cluster, so it must not be a wildcard such as `0.0.0.0`. To listen on another
-    /// address, see [`RaftNodeBuilder::bind_address`](crate::quic::RaftNodeBuilder::bind_address).
+    /// The node advertises its own address to the cluster. In place of a wildcard such as `0.0.0.0`, it advertises the address
+    /// from which this host reaches the peers. To listen on another address, see
+    /// [`RaftNodeBuilder::bind_address`](crate::quic::RaftNodeBuilder::bind_address).
     pub addresses: BTreeMap<u64, String>,
     /// The data directory. With `None`, the default, the node uses a temporary directory and deletes it when it stops.
     pub data_dir: Option<PathBuf>,
@@ -119,7 +121,7 @@ impl Default for RaftConfig {
             peers: Vec::new(),
             election_timeout_ms: millis(election_timeout.start)..millis(election_timeout.end),
             heartbeat_interval_ms: millis(heartbeat_interval),
-            cluster: "development".to_owned(),
+            cluster: DEVELOPMENT.to_owned(),
             base_port: BASE_PORT,
             addresses: BTreeMap::new(),
             data_dir: None,
@@ -139,23 +141,66 @@ impl RaftConfig {
         bind: Option<SocketAddr>,
         budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
-        let (config, credentials) = plan(&self)?;
+        let (mut config, credentials) = plan(&self)?;
         let (data_dir, temporary) = data_folder(&self)?;
-        if config.address.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
-            tracing::warn!(
-                "node {} advertises {}, where no peer or client can reach it; use its real address, and listen on the wildcard \
-                 with `RaftNodeBuilder::bind_address`",
-                config.id,
-                config.address
-            );
+        for warning in self.warnings(&credentials) {
+            tracing::warn!("{warning}");
         }
         let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
+        let wildcard =
+            config.address.as_str().parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified());
+        let has_no_address = !self.addresses.contains_key(&self.node_id) && !self.peers.is_empty();
+        if let Some(wildcard) = wildcard.or((has_no_address && bind.ip().is_unspecified()).then_some(bind)) {
+            let derived = if bind.ip().is_unspecified() {
+                own_address::derive(wildcard, &config.peers)
+            } else {
+                Ok(SocketAddr::new(bind.ip(), wildcard.port()))
+            };
+            match derived {
+                Ok(address) => {
+                    tracing::info!(
+                        "node {} advertises {address}; set its entry in `addresses` to use another",
+                        config.id
+                    );
+                    config.address = address.to_string().parse()?;
+                }
+                // A node without peers reaches itself even at a wildcard.
+                Err(reason) if self.peers.is_empty() => {
+                    tracing::warn!(
+                        "node {} advertises {wildcard}, which no other host can use: {reason}",
+                        config.id
+                    );
+                }
+                Err(reason) => return Err(RaftNodeError::NoOwnAddress(reason.to_string())),
+            }
+        }
         let mut builder =
             NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
         if let Some(budget) = budget {
             builder = builder.with_memory(budget);
         }
         Ok((builder.into(), temporary))
+    }
+
+    /// Describes the fields that have no effect, or probably not the intended one.
+    fn warnings(&self, credentials: &Credentials) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let unused = Vec::from_iter(self.addresses.keys().filter(|id| **id != self.node_id));
+        if self.peers.is_empty() && !unused.is_empty() {
+            warnings.push(format!("`addresses` has the nodes {unused:?}, but `peers` is empty, so this node founds a cluster alone"));
+        }
+        let unknown = Vec::from_iter(self.peers.iter().filter(|id| !self.addresses.contains_key(id)));
+        if !unknown.is_empty() && !unused.is_empty() {
+            warnings.push(format!(
+                "`addresses` lacks the peers {unknown:?}, so this node looks for them on 127.0.0.1"
+            ));
+        }
+        let certified = credentials.identity().cluster.as_str();
+        if ![certified, DEVELOPMENT].contains(&self.cluster.as_str()) {
+            warnings
+                .push(format!("`cluster` is {:?}, but the certificate makes it {certified:?}", self.cluster));
+        }
+        warnings
     }
 }
 

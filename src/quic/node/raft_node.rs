@@ -4,21 +4,24 @@
 //! another store or clock uses [`NodeBuilder`](crate::quic::NodeBuilder) instead.
 
 use core::time::Duration;
+use std::io::Write as _;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::clients::Clients;
 use super::control::{NodeControl, Owner};
 use super::ending::Ending;
 use crate::driver::{Handle, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Health, NotReady, Reply, Request, Status};
+use crate::node::{Caller, Health, LinkState, NotReady, Reply, Request, Status};
 use crate::quic::{CertificateReloader, Client, Credentials, RaftNodeError, Reachability};
 
 /// Interval between two readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a wait for readiness reports its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running cluster node, with a client for the whole cluster.
 ///
@@ -117,7 +120,8 @@ impl RaftNode {
 
     /// Waits until the node is [ready](Health::ready).
     ///
-    /// This has no timeout. [`RaftNode::health`] reports why a node is not ready.
+    /// This has no timeout. Every five seconds, it logs why the node is not ready, and which peers it cannot connect to. If the
+    /// process has no `tracing` subscriber, it prints that to standard error. [`RaftNode::health`] has the reason, too.
     ///
     /// It also returns if the node's partition replicas cannot catch up without intervention, because its disk is full,
     /// it remains fenced, or a copy has made no progress for 20 s. The node still serves requests then, and your
@@ -127,6 +131,7 @@ impl RaftNode {
     ///
     /// Returns [`RaftNodeError::Stopped`] if the node stops first.
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
+        let mut reports_at = Instant::now() + PROGRESS_INTERVAL;
         loop {
             let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
             if matches!(
@@ -139,7 +144,30 @@ impl RaftNode {
             ) {
                 return Ok(());
             }
+            if let Err(reason) = ready
+                && reports_at <= Instant::now()
+            {
+                reports_at = Instant::now() + PROGRESS_INTERVAL;
+                self.report_progress(&reason).await;
+            }
             sleep(READY_INTERVAL).await;
+        }
+    }
+
+    async fn report_progress(&self, reason: &NotReady) {
+        let Some(Reply::Status(status)) = self.handle.request(Caller::Operator, Request::Status).await else {
+            return;
+        };
+        let mut text = format!("node {} is not ready: {reason}", status.node);
+        for peer in &status.peers {
+            if let LinkState::Down { reason } = &peer.state {
+                text += &format!("; {}: {reason}", peer.name);
+            }
+        }
+        if tracing::dispatcher::get_default(|current| current.is::<tracing::subscriber::NoSubscriber>()) {
+            let _ = writeln!(std::io::stderr(), "rivven-cluster: {text}");
+        } else {
+            tracing::warn!("{text}");
         }
     }
 

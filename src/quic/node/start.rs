@@ -63,6 +63,8 @@ impl RaftNodeBuilder {
     }
 
     /// Sizes the caches and queues of the node for a budget. The default is 1 GiB.
+    ///
+    /// This replaces the sizes in `partitioning` and `recorder`, as [`NodeBuilder::with_memory`] lists them.
     pub fn memory(self, budget: MemoryBudget) -> RaftNodeBuilder {
         RaftNodeBuilder { budget: Some(budget), ..self }
     }

@@ -199,6 +199,16 @@ fn restart_without_persisted_epoch_exceeds_dead_epoch() {
 }
 
 #[test]
+fn member_that_restarts_before_it_is_suspected_is_reported_as_updated() {
+    let mut swim = member(3);
+    for (number, boot, is_reported) in [(5, record(2, 0).boot, false), (6, 77, true), (7, 77, false)] {
+        let record = Record { boot, ..record(2, number) };
+        let outputs = hears(&mut swim, 10, 3, &[Update::Alive { record, metadata: None }]);
+        assert_eq!(outputs.contains(&Output::Event(Event::Updated(node(2)))), is_reported, "epoch {number}");
+    }
+}
+
+#[test]
 fn seed_reports_last_known_epoch_to_joining_member() {
     let mut swim = member(3);
     let card = Card { record: Record { boot: 2, ..record(2, 0) }, metadata: Vec::new() };

@@ -15,6 +15,7 @@ mod new_topics;
 mod partition_manager;
 mod records;
 mod repair;
+mod ring;
 mod seed_api;
 mod sessions;
 mod shutdown;

@@ -235,6 +235,20 @@ impl Host {
         fs::write(self.config(), text).expect("a writable folder");
     }
 
+    /// Writes a file without an advertised address, a data directory or certificates.
+    pub fn configure_briefly(&self, peers: &str) {
+        let text = format!(
+            "cluster:\n  node_id: {}\n  bind_address: \"0.0.0.0:{PORT}\"\n  raft: {{ peers: [{peers}] }}\n  gossip: {{}}\n  partitioning: {{}}\n",
+            self.number
+        );
+        fs::write(self.config(), text).expect("a writable folder");
+    }
+
+    /// Runs a function in the network of this machine.
+    pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        inside(&self.machine, work)
+    }
+
     /// Makes commands use the certificates in another folder. The node that runs keeps its own.
     pub fn use_certificates(&self, folder: &str) {
         let text = fs::read_to_string(self.config()).expect("a file");

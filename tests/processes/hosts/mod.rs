@@ -7,6 +7,7 @@ mod joining;
 mod kubelet;
 mod lab;
 mod names;
+mod wildcard;
 
 use std::time::Duration;
 

@@ -14,7 +14,6 @@ use rivven_cluster::flight::{Flight, StandIn, Step};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{Input, Node, Output};
 use rivven_cluster::raft::SoftState;
-use rivven_cluster::state_machine::Frozen;
 use rivven_cluster::time::Instant;
 
 use super::ReplayTrace;

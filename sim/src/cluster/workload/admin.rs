@@ -2,6 +2,7 @@
 //!
 //! A command is based on the metadata of some node, which may be outdated. So some of the commands make sense and others do
 //! not, and the cluster must handle both.
+#![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use rivven_cluster::id::{NodeId, PartitionId, TopicId};
 use rivven_cluster::partition::metadata::{

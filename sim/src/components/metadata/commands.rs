@@ -1,6 +1,7 @@
 //! Generates metadata commands. Most are nearly valid, because they usually carry the current epochs.
 //!
 //! The fuzz corpus depends on the order of the draws in [`command`], so further variations belong in [`distort`].
+#![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use rivven_cluster::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, Token, TopicId};
 use rivven_cluster::partition::metadata::command::Registration;

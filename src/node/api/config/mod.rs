@@ -87,7 +87,7 @@ impl Config {
     /// # Errors
     ///
     /// [`StartError`] for the first invalid setting.
-    pub(in crate::node) fn checked(mut self) -> Result<Config, StartError> {
+    pub(crate) fn checked(mut self) -> Result<Config, StartError> {
         self.timing.validate()?;
         self.flow.validate()?;
         self.limits.validate()?;

@@ -79,6 +79,7 @@ impl Rank {
             NodeRequest::Health
             | NodeRequest::AwaitApplied(_)
             | NodeRequest::Moves
+            | NodeRequest::VirtualNodes
             | NodeRequest::SetFactor(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
             NodeRequest::Export(..)

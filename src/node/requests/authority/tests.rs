@@ -217,6 +217,7 @@ fn extensions() -> Rows {
         NodeRequest::Lineage => NodeRequest::Lineage, EVERYBODY;
         NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
         NodeRequest::Moves => NodeRequest::Moves, CLIENTS;
+        NodeRequest::VirtualNodes => NodeRequest::VirtualNodes, CLIENTS;
         NodeRequest::SetFactor(_) => NodeRequest::SetFactor(FactorChange { topic: TopicId::new(1), version: 1, replicas: 3 }), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;

@@ -95,6 +95,9 @@ impl Core<'_> {
                 self.call_read_only(id, ReadOnlyCall::Query(query));
                 return true;
             }
+            ReadRequest::VirtualNodes => {
+                self.cx.node_reply(&NodeReply::VirtualNodes(self.cx.cluster_state.virtual_nodes()))
+            }
             ReadRequest::Policy => self.cx.node_reply(&NodeReply::Policy(self.cx.cluster_state.policy())),
             ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
@@ -258,6 +261,7 @@ impl Core<'_> {
                 ReadRequest::State(..)
                 | ReadRequest::Applied
                 | ReadRequest::Policy
+                | ReadRequest::VirtualNodes
                 | ReadRequest::Access(..)
                 | ReadRequest::Metadata
                 | ReadRequest::News { .. }

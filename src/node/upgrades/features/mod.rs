@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{Ordered, Proposal};
+use crate::cluster_state::session::{ControlEntry, Ordered, Proposal};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
@@ -51,7 +51,8 @@ use crate::node::{Outdated, Rejection};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, NodeState};
-use crate::raft::SoftState;
+use crate::partition::ring::SIZED_RINGS;
+use crate::raft::{self, SoftState};
 
 /// Lowest feature level at which forwarded proposals may share a message.
 const FORWARDS_TRAVEL_TOGETHER: u16 = 2;
@@ -233,11 +234,17 @@ pub(in crate::node) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<()
 }
 
 /// Proposes a higher feature level if all nodes support it. Returns whether they do.
+///
+/// Only a new cluster gets to level 7 in this way, so this also sizes its ring.
 fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
     let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
     may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
     let is_understood = all_understand(cx, to);
     if is_understood {
+        if let Some(virtual_nodes) = cx.virtual_nodes.filter(|_| to >= SIZED_RINGS) {
+            let entry = ControlEntry::SizeRing(virtual_nodes).seal(cx.cluster_time());
+            cx.handle_raft(raft::Input::Note(entry));
+        }
         cx.propose_metadata(raise);
     }
     Ok(is_understood)

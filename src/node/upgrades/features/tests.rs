@@ -157,11 +157,11 @@ fn assert_halts_before_put_of(length: usize) {
     let put =
         crate::application::kv::Command::Put { key: "k".into(), value: vec![0; length].into() }.encode();
     let entries = [raise, Proposal::Command(put).seal(time)];
-    let entries = entries.into_iter().zip(2..).map(|(command, index)| crate::raft::Entry {
+    let entries = entries.into_iter().zip(2..).map(|(command, index)| raft::Entry {
         at: Position { index: LogIndex::new(index), term: Term::new(2) },
-        content: crate::raft::Content::Command(command),
+        content: raft::Content::Command(command),
     });
-    let (previous, commit) = (crate::raft::BIRTH, LogIndex::new(3));
+    let (previous, commit) = (raft::BIRTH, LogIndex::new(3));
     hear(&mut node, 2, Body::Append { previous, entries: entries.collect(), commit });
     settle(&mut node);
     let outdated = Halt::Outdated(Outdated { level: FEATURE_LEVEL, understood: FEATURE_LEVEL_FIRST });

@@ -1,13 +1,16 @@
 //! Local copy of the metadata that follows the cluster's log.
 
 use core::time::Duration;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use tokio::time::sleep;
 
 use crate::base::id::LogIndex;
 use crate::base::primitives::unpoisoned;
+use crate::client::ClientError;
+use crate::node::protocol::request::NodeRequest;
 use crate::partition::metadata::{Delta, Metadata};
+use crate::partition::ring::SIZED_RINGS;
 use crate::quic::client::events::Events;
 use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
@@ -35,6 +38,8 @@ pub(super) struct Copy {
 pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) copy: Arc<RwLock<Copy>>,
+    /// Size of the cluster's ring, once that is final. It is `None` if each client decides.
+    pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
     pub(super) at: Signal<LogIndex>,
     pub(super) news: Arc<Events<MetadataEvent>>,
 }
@@ -47,6 +52,9 @@ impl Follower {
 
     async fn follow(&self) {
         loop {
+            if self.learn_ring_size().await.is_err() {
+                sleep(PAUSE).await;
+            }
             let after = self.at.get();
             match self.client.watch_metadata(after).await {
                 Ok(Some(followed)) => self.execute(followed),
@@ -57,6 +65,17 @@ impl Follower {
                 Err(_) => sleep(PAUSE).await,
             }
         }
+    }
+
+    /// Asks for the size of the ring, as soon as the feature level makes that final.
+    pub(super) async fn learn_ring_size(&self) -> Result<(), ClientError> {
+        let level = unpoisoned(self.copy.read()).metadata.feature_level();
+        if self.virtual_nodes.get().is_none() && level >= SIZED_RINGS {
+            let reply = self.client.carry_out(|| NodeRequest::VirtualNodes.into()).await?;
+            let _ =
+                self.virtual_nodes.set(reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?);
+        }
+        Ok(())
     }
 
     fn execute(&self, Followed { applied, commands }: Followed) {

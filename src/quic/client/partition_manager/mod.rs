@@ -43,6 +43,7 @@ use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
 use crate::partition::records::{OpaqueBatch, Record};
 use crate::partition::replicas::exchange::{EXCHANGES, FENCING};
 use crate::partition::retention::Retention;
+use crate::partition::ring::VIRTUAL_NODES;
 use crate::partition::{HashRing, RingError, RingNode, planning};
 use crate::quic::Client;
 use crate::quic::signal::Signal;
@@ -62,6 +63,8 @@ pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PartitionSettings {
     /// The number of virtual nodes per unit of weight on the [hash ring](PartitionManager::ring). Defaults to 128.
+    ///
+    /// A cluster that was founded with another `partitioning.virtual_nodes` has that number for all its clients.
     pub virtual_nodes: u32,
     /// The number of replicas of each partition of a new topic. Defaults to 3.
     pub replication_factor: u16,
@@ -73,7 +76,7 @@ pub struct PartitionSettings {
 
 impl Default for PartitionSettings {
     fn default() -> PartitionSettings {
-        PartitionSettings { virtual_nodes: 128, replication_factor: 3, min_in_sync: None }
+        PartitionSettings { virtual_nodes: VIRTUAL_NODES, replication_factor: 3, min_in_sync: None }
     }
 }
 
@@ -252,8 +255,22 @@ impl PartitionManager {
         let copy = Arc::new(RwLock::new(Copy { at, metadata }));
         let at = Signal::new(at);
         let news = Arc::new(Events::new());
-        let updates =
-            Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
+        let updates = Follower {
+            client: client.clone(),
+            copy: copy.clone(),
+            at: at.clone(),
+            news: news.clone(),
+            virtual_nodes: Arc::default(),
+        };
+        updates.learn_ring_size().await?;
+        if let Some(Some(count)) = updates.virtual_nodes.get()
+            && ![*count, VIRTUAL_NODES].contains(&settings.virtual_nodes)
+        {
+            tracing::warn!(
+                "`virtual_nodes` is {}, but the ring of this cluster has {count}",
+                settings.virtual_nodes
+            );
+        }
         let follower = spawn(updates.clone().run());
         let exchanges = Exchanges::new(client.clone());
         let (refreshed, budget, decoders) = Default::default();
@@ -289,8 +306,14 @@ impl PartitionManager {
     /// [`ClientError::Unknown`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, PartitionError> {
         let replicas = topic.replicas.unwrap_or(self.settings.replication_factor);
-        let default = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1).min(replicas);
-        let min_in_sync = topic.min_in_sync.unwrap_or(default);
+        let default = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1);
+        if topic.min_in_sync.is_none() && default > replicas {
+            tracing::warn!(
+                "topic {:?} has only {replicas} replicas, so its `min_in_sync` is not {default}",
+                topic.name
+            );
+        }
+        let min_in_sync = topic.min_in_sync.unwrap_or(default.min(replicas));
         let NewTopic { name, partitions, recovery, retention, .. } = topic;
         let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention };
         let plan = |metadata: &Metadata| {
@@ -527,7 +550,8 @@ impl PartitionManager {
     ///
     /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
-        let mut ring = HashRing::new(self.settings.virtual_nodes);
+        let of_cluster = self.updates.virtual_nodes.get().copied().flatten();
+        let mut ring = HashRing::new(of_cluster.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
             let node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {

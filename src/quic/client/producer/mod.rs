@@ -125,6 +125,11 @@ impl Producer {
         let names = partitions.client().stream("producer");
         let queues = Mutex::new(Queues { of: SortedMap::new(), names, turn: 0 });
         let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
+        if timeout < settings.timeout {
+            tracing::warn!(
+                "a producer's `timeout` is at most {timeout:?}; to retry for longer, raise `patience`"
+            );
+        }
         let settings = ProducerSettings { timeout, patience, ..settings };
         Producer {
             partitions,

@@ -10,8 +10,9 @@ use std::hash::RandomState;
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 
-use super::log_copy::{LogCopy, Replicas, Stepped};
-use super::{Cluster, OnlineBackupError, Pending, Sink};
+use super::cluster::{Cluster, Pending};
+use super::log_copy::{Copier, LogCopy, Replicas, Stepped};
+use super::{OnlineBackupError, Sink};
 use crate::base::id::{ClusterName, LogIndex, PeerName};
 use crate::base::primitives::lock;
 use crate::base::rng::Seed;
@@ -134,7 +135,9 @@ impl Cluster for Blocking<'_> {
     fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {
         Box::pin(ready(self.read_metadata()))
     }
+}
 
+impl Copier for Blocking<'_> {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
         Box::pin(async move { Ok(copy.into_step(self, replicas).await) })
     }

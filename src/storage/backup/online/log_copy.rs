@@ -9,10 +9,11 @@
 
 use core::ops::Range;
 use core::time::Duration;
+use std::io;
 
 use bytes::Bytes;
 
-use super::Cluster;
+use super::cluster::{Cluster, Pending};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::{Instant, WallSeconds};
@@ -49,6 +50,12 @@ pub(crate) struct Replicas {
 struct Reach<'a> {
     client: &'a dyn Cluster,
     of: Replicas,
+}
+
+/// A client that copies several logs at a time.
+pub(crate) trait Copier: Cluster {
+    /// Starts [`LogCopy::into_step`]. If possible, it continues while the backup waits for its output.
+    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>>;
 }
 
 /// A copy after a step, with its changes.
@@ -288,7 +295,8 @@ pub(crate) enum CopyError {
     Client(#[from] ClientError),
 }
 
-#[cfg(all(test, feature = "quic-base"))]
+#[cfg(test)]
+#[cfg(feature = "quic-base")]
 mod tests {
     use super::*;
     use crate::base::id::TopicId;

@@ -20,30 +20,25 @@
 //! can take as much memory again as its snapshot and log, but only while the state is sent. A node serves four backups
 //! at a time, and abandons one whose client has not read for two minutes.
 //!
-//! The code is `async`, but needs no runtime: a [`Cluster`] supplies the requests and the time.
+//! The code is `async`, but needs no runtime: a [`Cluster`](cluster::Cluster) supplies the requests and the time.
 
 mod blocking;
+pub(crate) mod cluster;
 pub(crate) mod log_copy;
 mod records;
 mod state;
 
-use core::pin::Pin;
-use core::time::Duration;
 use std::io;
-use std::sync::MutexGuard;
 
-use self::log_copy::{LogCopy, Replicas, Stepped};
+use self::cluster::Pending;
+use self::log_copy::Copier;
 use super::format::{BackupFrame, Format, Writer};
 use super::{BackupError, Contents, OnGap, Report};
-use crate::base::id::{ClusterName, LogIndex, PeerName};
-use crate::base::time::Instant;
-use crate::client::{ClientError, Failure, Nodes};
-use crate::node::{Owner, Reply, Request};
-use crate::partition::metadata::Metadata;
+use crate::base::id::PeerName;
+use crate::client::ClientError;
+use crate::node::Owner;
 
 pub use self::blocking::back_up_cluster;
-
-pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The reason why the backup of a running cluster has failed. The cluster is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -71,41 +66,13 @@ impl From<io::Error> for OnlineBackupError {
     }
 }
 
-/// A client of the cluster that is backed up.
-pub(crate) trait Cluster: Sync {
-    fn name(&self) -> ClusterName;
-    fn now(&self) -> Instant;
-    /// Returns the timeout of a request.
-    fn patience(&self) -> Duration;
-    fn nodes(&self) -> MutexGuard<'_, Nodes>;
-    /// Draws the key of an export.
-    fn draw_key(&self) -> u64;
-    fn sleep(&self, time: Duration) -> Pending<'_, ()>;
-    fn attempt<'a>(
-        &'a self,
-        address: &'a PeerName,
-        request: Request,
-        timeout: Duration,
-    ) -> Pending<'a, Result<Reply, Failure>>;
-    /// Like `attempt` with the whole timeout, but also fails if the client is closed.
-    fn request<'a>(
-        &'a self,
-        address: &'a PeerName,
-        request: Request,
-    ) -> Pending<'a, Result<Reply, ClientError>>;
-    /// Reads the metadata from any node, linearizably.
-    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>>;
-    /// Starts [`LogCopy::into_step`]. If possible, it continues while the backup waits for its output.
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>>;
-}
-
 /// Receives the bytes of a backup. It waits for a slow writer, which bounds the memory.
 pub(crate) trait Sink: Send {
     fn put(&mut self, bytes: Vec<u8>) -> Pending<'_, io::Result<()>>;
 }
 
 pub(crate) async fn copy(
-    client: &dyn Cluster,
+    client: &dyn Copier,
     sink: &mut dyn Sink,
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {

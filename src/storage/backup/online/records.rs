@@ -7,8 +7,9 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io;
 
-use super::log_copy::{CopyError, LogCopy, Replicas, Stepped};
-use super::{Cluster, OnlineBackupError, Output, Pending};
+use super::cluster::Pending;
+use super::log_copy::{Copier, CopyError, LogCopy, Replicas, Stepped};
+use super::{OnlineBackupError, Output};
 use crate::base::first::first_of;
 use crate::base::id::{LogIndex, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
@@ -36,7 +37,7 @@ pub(super) struct Copied {
 }
 
 struct RecordCopier<'a> {
-    client: &'a dyn Cluster,
+    client: &'a dyn Copier,
     on_gap: OnGap,
     metadata: Metadata,
     read_bytes: u32,
@@ -51,7 +52,7 @@ struct RecordCopier<'a> {
 
 /// Copies the topics that a log with this last index can have created.
 pub(super) async fn copy(
-    client: &dyn Cluster,
+    client: &dyn Copier,
     last: LogIndex,
     on_gap: OnGap,
     output: &mut Output<'_>,

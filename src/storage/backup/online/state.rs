@@ -4,7 +4,8 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Cluster, OnlineBackupError, Output};
+use super::cluster::Cluster;
+use super::{OnlineBackupError, Output};
 use crate::application::access::DenialKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};

@@ -27,7 +27,6 @@ const SLOW_SNAPSHOT: u64 = 1_500_000;
 
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other output is a task")]
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
         let process = self.host(node).started;
         match output {

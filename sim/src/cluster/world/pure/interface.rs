@@ -10,10 +10,6 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 /// Something that the world does for a node.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the world handles each value at once, so a box would only add an allocation"
-)]
 pub(super) enum Duty {
     Output(Output),
     /// A task of the store, with the form in which it was observed, if it has one.

@@ -257,7 +257,7 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
         let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
         match to {
-            Peer::Node(node) if self.is_lax => links.filter(|(_, id)| *id == node.value()).last(),
+            Peer::Node(node) if self.is_lax => links.rfind(|(_, id)| *id == node.value()),
             Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
             Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
         }

@@ -1,4 +1,5 @@
 //! Changes the metadata, with a command or through the partition manager.
+#![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

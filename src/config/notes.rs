@@ -1,0 +1,97 @@
+//! Finds the keys of a file that are valid, but probably do not have the intended effect.
+
+use super::{Cluster, NodeFile, Settings, prepare::config_of};
+use crate::base::primitives::to_u64;
+use crate::node::Limits;
+use crate::quic::ignored;
+
+/// Returns the warnings that depend on which keys are written.
+pub(super) fn of_keys(cluster: &Cluster) -> Vec<String> {
+    let has_zones = cluster.gossip.is_some() || cluster.partitioning.is_some();
+    let retains_more = cluster
+        .raft
+        .retained_bytes
+        .as_ref()
+        .is_some_and(|bytes| bytes.value > Limits::default().retained_bytes);
+    let entries = format!(
+        "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
+        Limits::default().retained_entries
+    );
+    let warnings = [
+        (
+            cluster.rack.is_some() && !has_zones,
+            "rack has no effect without the section gossip or partitioning",
+        ),
+        (retains_more && cluster.memory_bytes.is_none(), &entries),
+        (
+            cluster.limits.admits_only_more_nodes(),
+            "limits.connections_max admits no further clients; also raise limits.client_connections_max",
+        ),
+        (
+            cluster.recorder.has_idle_keys(),
+            "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`",
+        ),
+    ];
+    warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+impl NodeFile {
+    /// Describes each setting that is valid, but probably does not have the intended effect. A node logs these when it starts.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings_of_file();
+        let config = config_of(&self.settings, &self.runnable, self.founds);
+        warnings.extend(ignored::warnings(&config, self.settings.gossip.is_some()));
+        warnings
+    }
+
+    /// Leaves out those that the start of any node finds.
+    pub(super) fn warnings_of_file(&self) -> Vec<String> {
+        let mut warnings = self.missing_comments();
+        warnings.extend(
+            self.key_warnings.iter().cloned().chain(self.tiny_sizes()).chain(tiny_times(&self.settings)),
+        );
+        if self.founds && !self.settings.peers.is_empty() {
+            warnings.push(
+                "a node with peers founds no cluster alone, so `--found` only lets it join any cluster"
+                    .to_owned(),
+            );
+        }
+        warnings
+    }
+
+    /// Describes the sizes that are valid, but so small that their unit is probably missing.
+    fn tiny_sizes(&self) -> Vec<String> {
+        let limits = &self.settings.limits;
+        let sizes = [
+            ("raft.snapshot_bytes", limits.snapshot_bytes),
+            ("raft.retained_bytes", limits.retained_bytes),
+            ("limits.command_bytes_max", to_u64(limits.command_bytes_max)),
+            ("limits.reads_bytes_max", to_u64(limits.reads_bytes_max)),
+            ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
+            ("partitioning.scrub_bytes_per_s", self.scrub_rate.unwrap_or_default()),
+        ];
+        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
+        tiny.map(|(key, bytes)| {
+            format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
+        })
+        .collect()
+    }
+}
+
+/// Describes the times in milliseconds that were probably meant as seconds.
+fn tiny_times(settings: &Settings) -> Vec<String> {
+    let times = [
+        ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
+        ("gossip.suspect_timeout_ms", settings.gossip.as_ref().and_then(|it| it.timing.suspicion_min)),
+        (
+            "partitioning.replica_lag_max_ms",
+            settings.partitioning.as_ref().map(|it| it.node.replicas.replica.lag_max),
+        ),
+    ];
+    let tiny = times
+        .into_iter()
+        .filter_map(|(key, time)| Some((key, time?.as_millis())).filter(|(_, millis)| *millis < 100));
+    tiny.map(|(key, millis)| format!("{key} is only {millis} ms; write `{millis}s` if you mean that"))
+        .collect()
+}

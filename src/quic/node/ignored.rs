@@ -1,0 +1,123 @@
+//! Warns of the settings of a node that do not apply as they are given.
+//!
+//! Some are rounded or limited, some need another setting, and for some an existing cluster keeps its own value.
+
+use core::time::Duration;
+
+use crate::application::state_machine::StateMachine;
+use crate::base::time::Instant;
+use crate::driver::Observer;
+use crate::node::{Config, Node, Partitioning};
+use crate::partition::metadata::NodeState;
+use crate::partition::ring::VIRTUAL_NODES;
+use crate::raft::TICK;
+
+/// Time after which a node that has a leader has also registered, and a new cluster has its feature level.
+const SETTLED_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns the warnings that need only the settings. The gossip in `config` needs a certificate, and so may be missing.
+pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let timing = &config.timing;
+    let times = [timing.election_timeout.start, timing.election_timeout.end, timing.heartbeat_interval];
+    if times.iter().any(|time| !time.as_nanos().is_multiple_of(TICK.as_nanos())) {
+        warnings.push(format!(
+            "the election timeouts and the heartbeat interval are rounded up to multiples of {TICK:?}"
+        ));
+    }
+    if !config.votes && config.peers.is_empty() {
+        warnings.push(
+            "a node without peers founds a cluster and votes in it, although it is set to be a learner"
+                .to_owned(),
+        );
+    }
+    if config.clone().checked().is_ok_and(|checked| checked != *config) {
+        warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
+    }
+    let (Some(given), default) = (&config.partitioning, Partitioning::default()) else { return warnings };
+    if !has_gossip && given.settings.fence_delay != default.settings.fence_delay {
+        warnings.push(
+            "the fence delay needs gossip; without it, a node is fenced only after the maximum silence"
+                .to_owned(),
+        );
+    }
+    let longest_wait = given.replicas.replica.lag_max / 4;
+    if given.replicas.wait_max > longest_wait.max(default.replicas.wait_max) {
+        warnings.push(format!(
+            "a fetch waits for at most {longest_wait:?}, which is a quarter of the maximum lag of a replica"
+        ));
+    }
+    if given.settings.unfence_hold > given.settings.unfence_hold_max.max(default.settings.unfence_hold) {
+        warnings.push(format!(
+            "the hold before a node is unfenced is at most {:?}",
+            given.settings.unfence_hold_max
+        ));
+    }
+    warnings
+}
+
+/// The observer that compares the settings of a node with its cluster, once.
+pub(crate) struct Comparison {
+    votes: bool,
+    /// The weight, if the node hosts partitions.
+    weight: Option<u32>,
+    virtual_nodes: Option<u32>,
+    /// Time at which the node first knew a leader.
+    since: Option<Instant>,
+    is_done: bool,
+}
+
+impl Comparison {
+    pub(super) fn new(config: &Config, virtual_nodes: Option<u32>) -> Comparison {
+        let weight = config.partitioning.as_ref().map(|given| given.weight);
+        Comparison {
+            votes: config.votes || config.peers.is_empty(),
+            weight,
+            virtual_nodes,
+            since: None,
+            is_done: false,
+        }
+    }
+
+    fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
+        let (id, mut found) = (node.status().node, Vec::new());
+        let ring = node.cluster_state().virtual_nodes().unwrap_or(VIRTUAL_NODES);
+        if let Some(given) = self.virtual_nodes.filter(|given| *given != ring) {
+            found.push(format!("`partitioning.virtual_nodes` is {given}, but this cluster keeps its ring of {ring}, so that no key moves"));
+        }
+        let stored = node.metadata().node(id).map(|record| record.weight);
+        if let Some((given, stored)) = self.weight.zip(stored).filter(|(given, stored)| given != stored) {
+            found.push(format!(
+                "the weight is {given}, but this node keeps the {stored} that the cluster has recorded"
+            ));
+        }
+        if self.weight.is_none()
+            && node.metadata().nodes().any(|(_, record)| record.state == NodeState::Active)
+        {
+            found.push(
+                "other nodes have `partitioning`, but this one does not; set it on all nodes".to_owned(),
+            );
+        }
+        if !self.votes && node.membership().is_some_and(|members| members.voters().contains(&id)) {
+            found.push(
+                "this node is a voter, because the setting for a learner applies only when a node joins"
+                    .to_owned(),
+            );
+        }
+        found
+    }
+}
+
+impl<S: StateMachine> Observer<S> for Comparison {
+    fn settled(&mut self, now: Instant, node: &Node<S>) {
+        if self.is_done || node.standing().is_none_or(|standing| standing.leader.is_none()) {
+            return;
+        }
+        self.is_done = *self.since.get_or_insert(now) + SETTLED_AFTER <= now;
+        if self.is_done {
+            for warning in self.differences(node) {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+}

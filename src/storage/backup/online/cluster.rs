@@ -1,0 +1,39 @@
+//! What a backup needs from a client.
+
+use core::pin::Pin;
+use core::time::Duration;
+use std::sync::MutexGuard;
+
+use crate::base::id::{ClusterName, LogIndex, PeerName};
+use crate::base::time::Instant;
+use crate::client::{ClientError, Failure, Nodes};
+use crate::node::{Reply, Request};
+use crate::partition::metadata::Metadata;
+
+pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A client of the cluster that is backed up.
+pub(crate) trait Cluster: Sync {
+    fn name(&self) -> ClusterName;
+    fn now(&self) -> Instant;
+    /// Returns the timeout of a request.
+    fn patience(&self) -> Duration;
+    fn nodes(&self) -> MutexGuard<'_, Nodes>;
+    /// Draws the key of an export.
+    fn draw_key(&self) -> u64;
+    fn sleep(&self, time: Duration) -> Pending<'_, ()>;
+    fn attempt<'a>(
+        &'a self,
+        address: &'a PeerName,
+        request: Request,
+        timeout: Duration,
+    ) -> Pending<'a, Result<Reply, Failure>>;
+    /// Like `attempt` with the whole timeout, but also fails if the client is closed.
+    fn request<'a>(
+        &'a self,
+        address: &'a PeerName,
+        request: Request,
+    ) -> Pending<'a, Result<Reply, ClientError>>;
+    /// Reads the metadata from any node, linearizably.
+    fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>>;
+}
