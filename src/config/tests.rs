@@ -330,7 +330,10 @@ fn manual_states_the_real_defaults() {
         raft:\n  gossip:\n  partitioning:\n  limits:\n  recorder:\n";
     let mut compared = 0;
     for (path, default) in rows_in_the_manual() {
-        let Some((section, key)) = path.split_once('.') else { continue };
+        // The paths in `tls` have their defaults only together.
+        let Some((section, key)) = path.split_once('.').filter(|(section, _)| *section != "tls") else {
+            continue;
+        };
         if !default.starts_with(|first: char| first.is_ascii_digit() || first == '`') {
             continue;
         }

@@ -188,7 +188,7 @@ async fn unauthenticated_peers_are_rejected_and_invalid_configurations_explained
         wrong(SwimConfig { credentials: Some(stranger.issue(identity).unwrap()), node_id: 5, ..quick() })
             .await;
     assert!(text.contains("use the certificate of this member"), "{text}");
-    let text = wrong(SwimConfig { bind_addr: "0.0.0.0:0".parse().unwrap(), ..quick() }).await;
+    let text = wrong(SwimConfig { advertise_addr: "0.0.0.0:7946".parse().ok(), ..quick() }).await;
     assert!(text.contains("advertise_addr"), "{text}");
     let text = wrong(SwimConfig { advertise_addr: Some("[::1]:7946".parse().unwrap()), ..quick() }).await;
     assert!(text.contains("of the other address family"), "{text}");

@@ -1,4 +1,5 @@
 //! Released enums keep their variants, and each variant keeps exactly its fields.
+#![expect(deprecated, reason = "old names are released, too")]
 
 use rivven_cluster::*;
 

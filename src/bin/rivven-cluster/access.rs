@@ -1,7 +1,7 @@
 //! Connects a command to the cluster that a configuration file describes, with a node or operator certificate.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 

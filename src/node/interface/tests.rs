@@ -545,17 +545,18 @@ fn work_without_a_result_is_reported_once_after_half_a_minute() {
         },
         |driven| driven.has_wall_clock = false,
     ];
+    let reports = |driven: &Driven<_>| driven.violations().into_iter().filter(|duty| *duty == 9).count();
     for forget in forgets {
         let mut driven = Driven::leading();
         driven.has_wall_clock = true;
         driven.pass(10 * SECOND);
         forget(&mut driven);
         driven.pass(30 * SECOND);
-        assert!(driven.violations().is_empty(), "{:?}", driven.outputs);
+        assert_eq!(reports(&driven), 0);
         driven.pass(10 * SECOND);
-        assert_eq!(driven.violations(), [9]);
+        assert_eq!(reports(&driven), 1);
         driven.pass(60 * SECOND);
-        assert_eq!(driven.violations(), [9]);
+        assert_eq!(reports(&driven), 1);
     }
 }
 

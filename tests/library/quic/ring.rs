@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use rivven_cluster::client::PartitionSettings;
 use rivven_cluster::id::NodeId;
@@ -9,7 +10,7 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Identity};
 use rivven_cluster::{HashRing, KeyValue, PartitionManager, RaftNode};
 
-use crate::support::ports::free_address;
+use crate::ports::free_address;
 
 /// Runs the node of a directory with this size in its file. Returns the sizes of the rings of clients that ask for 128 and 16.
 async fn rings(folder: &Path, address: &str, virtual_nodes: u32) -> Vec<u32> {
@@ -24,8 +25,12 @@ async fn rings(folder: &Path, address: &str, virtual_nodes: u32) -> Vec<u32> {
     for virtual_nodes in [128, 16] {
         let settings = PartitionSettings { virtual_nodes, ..PartitionSettings::default() };
         let manager = PartitionManager::open(node.client().clone(), settings).await.expect("a leader");
-        let ring = manager.ring().expect("a small ring");
-        assert_eq!(ring.nodes().count(), 1);
+        let ring = loop {
+            match manager.ring().expect("a small ring") {
+                ring if ring.nodes().count() == 1 => break ring,
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        };
         sizes.extend([16, 128, 1000].into_iter().find(|size| {
             let mut expected = HashRing::new(*size);
             expected.add_nodes(ring.nodes().cloned()).is_ok() && expected == ring

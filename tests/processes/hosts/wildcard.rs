@@ -87,7 +87,7 @@ fn raft_nodes_advertise_no_wildcard() {
         let members = runtime.block_on(node.client().members()).ok()?.members;
         members
             .iter()
-            .map(|member| member.address.as_str())
+            .filter_map(|member| Some(member.address.as_ref()?.as_str()))
             .eq(["10.77.0.11:9093", "10.77.0.12:9093"])
             .then_some(())
     });
