@@ -23,6 +23,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
@@ -85,8 +86,12 @@ impl Replicated for Sleeper {
     fn query(&self, _query: ()) {}
 }
 
+fn main() -> ExitCode {
+    run().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the outputs of later releases")]
-fn main() -> Fallible<()> {
+fn run() -> Fallible<()> {
     let (config, path) = read_arguments()?;
     let id = config.id;
     let (inbox, arrivals) = mpsc::sync_channel(QUEUE);
@@ -213,13 +218,9 @@ fn carry_out(inbox: &Inbox, line: &str) -> Fallible<String> {
             let records = records::encode(&[Record { key: None, value: value.to_owned().into() }]);
             // With a stamp from `proto::client::Stamps`, the batch could be retried without a duplicate.
             let produce = Produce { acks: Acks::All, timeout: TIMEOUT / 2, count: 1, stamp: None, records };
-            return ask_partition(inbox, topic, PartitionRequest::Produce(produce));
+            return Ok(format!("{:?}", ask_partition(inbox, topic, PartitionRequest::Produce(produce))?));
         }
-        ["consume", topic] => {
-            let consume =
-                Consume { from: Offset::new(0), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
-            return ask_partition(inbox, topic, PartitionRequest::Consume(consume));
-        }
+        ["consume", topic] => return consume(inbox, topic),
         ["quit"] => {
             _ = inbox.send(Arrival::Input(NodeInput::leave()));
             return Ok("leaving".to_owned());
@@ -229,13 +230,31 @@ fn carry_out(inbox: &Inbox, line: &str) -> Fallible<String> {
     describe(ask(inbox, request.into())?.into())
 }
 
+/// Reads the values of all committed records. An answer may have only the first of them.
+fn consume(inbox: &Inbox, topic: &str) -> Fallible<String> {
+    let (mut values, mut from) = (Vec::new(), Offset::new(0));
+    loop {
+        let consume = Consume { from, bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
+        let answer = ask_partition(inbox, topic, PartitionRequest::Consume(consume))?;
+        let partition::Answer::Consumed { batches, .. } = answer else {
+            return Err("an unexpected answer".into());
+        };
+        let Some(last) = batches.last() else { return Ok(format!("records: {values:?}")) };
+        from = last.end();
+        for batch in batches {
+            values
+                .extend(records::decode(&batch.records, batch.count)?.into_iter().map(|record| record.value));
+        }
+    }
+}
+
 fn metadata(inbox: &Inbox) -> Fallible<Metadata> {
     let reply = Reply::from(ask(inbox, Request::Metadata.into())?);
     Ok(reply.metadata().ok_or("the node knows no leader")?.1)
 }
 
 /// Sends a request to the leader of a topic's first partition, as a client.
-fn ask_partition(inbox: &Inbox, topic: &str, ask: PartitionRequest) -> Fallible<String> {
+fn ask_partition(inbox: &Inbox, topic: &str, ask: PartitionRequest) -> Fallible<partition::Answer> {
     let metadata = metadata(inbox)?;
     let partition = PartitionId { topic: metadata.topic_named(topic).ok_or("no such topic")?.0, number: 0 };
     let state = metadata.partition(partition).ok_or("no such partition")?;
@@ -244,7 +263,8 @@ fn ask_partition(inbox: &Inbox, topic: &str, ask: PartitionRequest) -> Fallible<
     greet(&stream, None)?;
     let request = Request::Ask { partition, epoch: Some(state.leader_epoch), ask };
     stream.write_all(&frame(&OpaqueRequest::from(request)))?;
-    describe(OpaqueReply::decode(&read_frame(&stream)?)?.into())
+    let reply = Reply::from(OpaqueReply::decode(&read_frame(&stream)?)?);
+    Ok(reply.partition_answer().ok_or_else(|| format!("the leader has replied {reply:?}"))??)
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other requests")]
@@ -255,18 +275,6 @@ fn describe(reply: Reply) -> Fallible<String> {
         Reply::Answer { answer, .. } => match Answer::decode(&answer) {
             Ok(Answer::Value(Some(value))) => format!("value: {}", String::from_utf8_lossy(&value)),
             _ => "no value".to_owned(),
-        },
-        Reply::Told(answer) => match answer? {
-            partition::Answer::Consumed { batches, .. } => {
-                let mut values = Vec::new();
-                for batch in batches {
-                    values.extend(
-                        records::decode(&batch.records, batch.count)?.into_iter().map(|record| record.value),
-                    );
-                }
-                format!("records: {values:?}")
-            }
-            other => format!("{other:?}"),
         },
         Reply::Rejected(rejection) => return Err(rejection.to_string().into()),
         _ => return Err("the outcome is unknown".into()),

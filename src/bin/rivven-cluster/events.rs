@@ -98,6 +98,7 @@ fn describe(event: &Event) -> String {
             format!("transfers its leadership to node {to}, which has a higher priority")
         }
         Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
+        Event::DutyViolated { reason, .. } => reason.clone(),
         other => format!("{other:?}"),
     }
 }

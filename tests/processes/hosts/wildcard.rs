@@ -24,7 +24,7 @@ fn three_hosts_form_a_cluster_from_the_short_file() {
         let list = String::from_utf8(hosts[1].rivven(&["node", "list"]).stdout).unwrap();
         (list.matches("active").count() >= 3).then_some(())
     });
-    succeeded(&hosts[2].rivven(&["topic", "create", "orders"]));
+    succeeded(&hosts[2].rivven(&["topic", "create", "orders", "--partitions", "3"]));
     assert!(succeeded(&hosts[0].rivven(&["access", "list"])).lines().count() > 0);
 }
 

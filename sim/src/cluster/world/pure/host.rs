@@ -68,6 +68,8 @@ pub(super) struct Host<M> {
     pub(super) segments_per_snapshot: u64,
     /// An old copy of the database.
     pub(super) old_database: DatabaseImage,
+    /// Time at which the last write began.
+    pub(super) wrote_at: u64,
 }
 
 impl<M: StateMachine> Host<M> {
@@ -81,6 +83,7 @@ impl<M: StateMachine> Host<M> {
             disk,
             clock: Skew::start(0),
             wall_ahead: 0,
+            wrote_at: 0,
             is_off: false,
             is_impostor: false,
             is_superseded: false,

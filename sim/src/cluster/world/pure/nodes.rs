@@ -181,6 +181,8 @@ impl<A: Application> World<A> {
                 reachable!(self.marks, SnapshotRepaired);
                 self.host(node).disk.has_repaired_snapshot(at);
             }
+            // A hung disk of this world withholds a result without running, which the node rightly reports.
+            Output::Event(NodeEvent::DutyViolated { duty: 9, .. }) if self.has_overdue_write(node) => {}
             Output::Event(NodeEvent::DutyViolated { reason, .. }) => {
                 self.checkers
                     .broken(Rule::Invariant, format!("node {node} blames a correct driver: {reason}"));
