@@ -19,6 +19,7 @@ use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
+use crate::node::upgrades::features::awaits_ring_size;
 use crate::node::upgrades::features::may_raise;
 use crate::node::{CallId, Caller, Core, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
@@ -60,6 +61,9 @@ impl Core<'_> {
             }
             RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
+            RemoteRequest::Metadata if awaits_ring_size(&self.cx) => {
+                self.cx.refuse_request(id, Rejection::Busy)
+            }
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
             RemoteRequest::Explain { node } => state.control.explain(cx, id, node),

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use rivven_cluster::client::PartitionSettings;
 use rivven_cluster::id::NodeId;
@@ -25,12 +24,8 @@ async fn rings(folder: &Path, address: &str, virtual_nodes: u32) -> Vec<u32> {
     for virtual_nodes in [128, 16] {
         let settings = PartitionSettings { virtual_nodes, ..PartitionSettings::default() };
         let manager = PartitionManager::open(node.client().clone(), settings).await.expect("a leader");
-        let ring = loop {
-            match manager.ring().expect("a small ring") {
-                ring if ring.nodes().count() == 1 => break ring,
-                _ => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        };
+        // Even an empty ring has its size.
+        let ring = manager.ring().expect("a small ring");
         sizes.extend([16, 128, 1000].into_iter().find(|size| {
             let mut expected = HashRing::new(*size);
             expected.add_nodes(ring.nodes().cloned()).is_ok() && expected == ring

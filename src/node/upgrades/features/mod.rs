@@ -50,7 +50,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{Outdated, Rejection};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, NodeState};
+use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, NodeState};
 use crate::partition::ring::SIZED_RINGS;
 use crate::raft::{self, SoftState};
 
@@ -184,12 +184,20 @@ impl Part for Registrations {
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
 /// far as they have registered.
 fn founding_level(cx: &Context) -> Option<u16> {
-    let founded = cx.founded.filter(|_| cx.leads())?;
-    if cx.now >= founded + NEW.max(cx.election_timeout() * NEW_FACTOR) {
+    if !cx.leads() || !is_new(cx) {
         return None;
     }
     let registered = cx.metadata().nodes().map(|(_, record)| record.features);
     Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
+}
+
+fn is_new(cx: &Context) -> bool {
+    cx.founded.is_some_and(|founded| cx.now < founded + NEW.max(cx.election_timeout() * NEW_FACTOR))
+}
+
+/// Returns whether this founder expects its cluster to size the ring. A client that got the metadata now would use another size.
+pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
+    cx.virtual_nodes.is_some() && is_new(cx) && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
 }
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.

@@ -104,7 +104,7 @@ impl<A: Application> World<A> {
         let is_late = is_late && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
         host.faults_at_write = before;
-        host.wrote_at = self.now;
+        host.wrote_at = host.clock.local(self.now);
         if (batch.snapshot.is_some() || batch.compact.is_some())
             && let Some(segment) = host.disk.current_segment()
         {
@@ -133,8 +133,7 @@ impl<A: Application> World<A> {
     /// Returns whether the write in progress has had no result for the 30 s that a node allows, by its clock.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
         let host = &self.hosts[super::place(node)];
-        host.disk.is_busy()
-            && host.clock.local(host.wrote_at) + Duration::from_secs(30) <= host.clock.local(self.now)
+        host.disk.is_busy() && host.wrote_at + Duration::from_secs(30) <= host.clock.local(self.now)
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.

@@ -4,6 +4,7 @@ use rivven_cluster::node::Node;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::time::Instant;
 
 use super::event::Event;
 use super::process::Process;
@@ -68,8 +69,8 @@ pub(super) struct Host<M> {
     pub(super) segments_per_snapshot: u64,
     /// An old copy of the database.
     pub(super) old_database: DatabaseImage,
-    /// Time at which the last write began.
-    pub(super) wrote_at: u64,
+    /// Time on its clock at which the last write began.
+    pub(super) wrote_at: Instant,
 }
 
 impl<M: StateMachine> Host<M> {
@@ -83,7 +84,7 @@ impl<M: StateMachine> Host<M> {
             disk,
             clock: Skew::start(0),
             wall_ahead: 0,
-            wrote_at: 0,
+            wrote_at: Instant::ORIGIN,
             is_off: false,
             is_impostor: false,
             is_superseded: false,
