@@ -251,11 +251,6 @@ impl Call {
         }
     }
 
-    /// Returns whether the request may be sent again after an attempt with an unknown outcome.
-    pub(super) fn may_repeat(&self) -> bool {
-        self.attempts.may_repeat
-    }
-
     /// Makes the next answer count as that of the earlier attempt which began at `sent`.
     pub(super) fn return_to_attempt(&mut self, sent: Instant) {
         self.sent = sent;
@@ -347,7 +342,6 @@ impl Call {
     }
 
     /// Returns whether the request changes nothing.
-    #[cfg(feature = "quic-base")]
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
     }

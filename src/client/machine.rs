@@ -123,8 +123,9 @@ pub enum ClientOutput {
 ///
 /// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice.
 ///
-/// The transport needs no timeout. If a node is silent for 6 s, the client also tries another one, unless the request is a
-/// command outside of a session. It still accepts the first node's answer.
+/// If a node is silent for 6 s, or during a renewal for a quarter of the session's lifetime, the client also tries another one,
+/// and takes the first answer. It does so for reads and for sessions. Any other request waits until its deadline, or until the
+/// transport reports a broken connection, because a late copy of it could undo a later change.
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,
@@ -281,8 +282,18 @@ impl ClientMachine {
         pending.attempt += 1;
         pending.sent_to = Some(to.clone());
         let (attempt, until) = (pending.attempt, pending.call.until());
-        let patience = pending.silent.iter().fold(SILENCE, |time, _| time.saturating_mul(2));
-        let is_limited = pending.call.may_repeat() && patience < until.saturating_since(self.now);
+        // A lease must have time for a renewal at another node.
+        let first = match &pending.kind {
+            Kind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {
+                self.sessions.get(session).map_or(SILENCE, |open| open.numbers.time().patience().min(SILENCE))
+            }
+            Kind::InSession { .. } | Kind::Alone(_) => SILENCE,
+        };
+        let patience = pending.silent.iter().fold(first, |time, _| time.saturating_mul(2));
+        // The silent attempt can arrive after later requests. An administrative one would then undo them.
+        let is_harmless = pending.call.is_read()
+            || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
+        let is_limited = is_harmless && patience < until.saturating_since(self.now);
         self.set_timer(id, if is_limited { self.now + patience } else { until });
         self.outputs.push_back(ClientOutput::Send { id, attempt, to, request });
     }
@@ -564,9 +575,24 @@ mod tests {
         assert_eq!(Vec::from_iter(seconds), [0, 6, 18]);
         assert_ne!(attempts[0].1, attempts[1].1);
 
-        let request = Request::Propose(Proposal::Command("b".into()));
-        client.handle(at(30_000), ClientInput::Ask { id: 2, request, until: at(60_000) });
-        assert_eq!(core::iter::from_fn(|| next_attempt(&mut client)).count(), 1);
+        let unrestrict =
+            Request::change_policy(crate::access::Change::Unrestrict("shop.client".parse().unwrap()));
+        for request in [Request::Propose(Proposal::Command("b".into())), unrestrict] {
+            let now = client.now;
+            client.handle(now, ClientInput::Ask { id: 2, request, until: now + 5 * SILENCE });
+            assert_eq!(core::iter::from_fn(|| next_attempt(&mut client)).count(), 1);
+        }
+    }
+
+    #[test]
+    fn renewal_leaves_a_silent_node_before_the_lease_is_lost() {
+        let mut client = client();
+        client.handle(
+            at(0),
+            ClientInput::Execute { id: 1, session: SESSION, command: Bytes::new(), until: at(9000) },
+        );
+        next_attempt(&mut client);
+        assert!(next_attempt(&mut client).is_some_and(|(sent, _)| sent < at(3000)));
     }
 
     #[test]

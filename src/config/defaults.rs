@@ -1,26 +1,21 @@
 //! Fills in the settings that depend on the place of a file, or on its host.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
 
-use super::{Settings, TlsPaths};
+use super::file::Completed;
+use super::{NodeFile, NodeFileError, Settings, TlsPaths};
 use crate::base::id::PeerName;
 use crate::quic::own_address;
 
 /// Directory beside the file that has the certificates, as `rivven-cluster certs` names them.
 const CERTS: &str = "certs";
 
-/// What [`Settings::complete`] has chosen.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Completed {
-    pub(super) has_derived_address: bool,
-    /// The directory of the certificates, if the file names none.
-    pub(super) certs: Option<PathBuf>,
-}
-
 impl Settings {
-    /// Sets the data directory, the certificates and the advertised address, unless the file at `path` has them. This blocks for
-    /// DNS lookups. The error describes everything that is missing.
-    pub(super) fn complete(&mut self, path: &Path) -> Result<Completed, String> {
+    /// Sets the data directory, the certificates and the advertised address, unless the file at `path` has them. The address
+    /// is a wildcard until it is [derived](NodeFile::derive_address).
+    pub(super) fn complete(&mut self, path: &Path) -> Completed {
         let node = self.node_id;
         self.data_dir.get_or_insert_with(|| path.with_file_name(format!("data-{node}")));
         let certs = self.tls.is_none().then(|| path.with_file_name(CERTS));
@@ -28,18 +23,9 @@ impl Settings {
             let [cert, key] = ["pem", "key"].map(|extension| certs.join(format!("node-{node}.{extension}")));
             self.tls = Some(TlsPaths { ca: certs.join("ca.pem"), cert, key });
         }
-        let completed = Completed { has_derived_address: self.advertise_address.is_none(), certs };
-        if completed.has_derived_address {
-            let address = own_address::derive(self.bind_address, &self.peers).map_err(|reason| {
-                let problem = format!("cluster.advertise_address: missing, and {reason}: specify the host:port that peers connect to");
-                Vec::from_iter([problem].into_iter().chain(self.missing_certificates(&completed))).join("\n")
-            })?;
-            let address: PeerName = address.to_string().parse().expect("a socket address is a valid name");
-            // All nodes may list all addresses.
-            self.peers.remove(&address);
-            self.advertise_address = Some(address);
-        }
-        Ok(completed)
+        let derivation = self.advertise_address.is_none().then_some(Ok(()));
+        self.advertise_address.get_or_insert_with(|| name_of(self.bind_address));
+        Completed { derivation, certs }
     }
 
     /// Describes the certificates that are not in their default places.
@@ -57,4 +43,41 @@ impl Settings {
             )
         })
     }
+}
+
+impl NodeFile {
+    /// Replaces the wildcard, if the file has no advertised address. This blocks for DNS lookups.
+    pub(super) fn derive_address(&mut self, peers: BTreeSet<PeerName>) {
+        let bind = self.settings.bind_address;
+        // All nodes may list all nodes.
+        self.settings.peers = peers.into_iter().filter(|peer| !own_address::is_own(peer, bind)).collect();
+        let members = self.remembered_members().filter(|_| self.runnable.data_dir.exists());
+        let members = Vec::from_iter(members.filter_map(|member| member.as_str().parse().ok()));
+        let derived = own_address::derive(bind, &self.settings.peers, &members);
+        if let Ok(address) = derived {
+            self.runnable.advertise_address = name_of(address);
+            self.settings.advertise_address = Some(name_of(address));
+        }
+        self.completed.derivation = Some(derived.map(drop));
+    }
+
+    /// Returns the address that the node advertises.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError::NoOwnAddress`] if the file has none, and none could be derived. `runnable` then has a wildcard.
+    pub fn own_address(&self) -> Result<&PeerName, NodeFileError> {
+        let address = &self.runnable.advertise_address;
+        match &self.completed.derivation {
+            Some(Err(reason)) if *address == name_of(self.settings.bind_address) => {
+                Err(NodeFileError::NoOwnAddress(reason.to_string()))
+            }
+            Some(_) | None => Ok(address),
+        }
+    }
+}
+
+fn name_of(address: SocketAddr) -> PeerName {
+    let address = SocketAddr::new(address.ip(), address.port());
+    address.to_string().parse().expect("an IP address with a port is a valid name")
 }

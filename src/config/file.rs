@@ -12,7 +12,6 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::defaults::Completed;
 use super::directive::ENROLLED;
 use super::http::Port;
 use super::layout::{AUTHORITY, FIRST_TOKEN, MARK, has_store};
@@ -25,6 +24,7 @@ use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Lineage, Reply, Request, StartOptions};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
+use crate::quic::own_address::NoOwnAddress;
 use crate::quic::{
     Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, Embedded,
     OnEvent, RaftNode, RaftNodeError, TokenError,
@@ -39,6 +39,8 @@ const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
+/// Most virtual nodes with which a ring holds 64 nodes. A cluster would keep a larger number, and never have a ring.
+pub(super) const VIRTUAL_NODES_MAX: u32 = 1 << 14;
 
 /// The parsed and validated configuration file of a node.
 ///
@@ -71,9 +73,18 @@ pub struct NodeFile {
     /// Path of the operator's certificate and key, without `.pem` and `.key`. They need not exist.
     pub operator: PathBuf,
     pub(super) key_warnings: Vec<String>,
-    completed: Completed,
+    pub(super) completed: Completed,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
     pub(super) has_directive: bool,
+}
+
+/// The settings that the file has left out.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Completed {
+    /// The outcome of deriving the advertised address.
+    pub(super) derivation: Option<Result<(), NoOwnAddress>>,
+    /// The directory of the certificates.
+    pub(super) certs: Option<PathBuf>,
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -91,6 +102,9 @@ pub enum NodeFileError {
     /// The node was set up by `init` or `join`, but its data directory is empty or missing.
     #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token, or `restore` a backup", .0.display())]
     DataLost(PathBuf),
+    /// The node listens on a wildcard, and cannot tell at which address its peers reach it. That can pass, as while a host boots.
+    #[error("cluster.advertise_address: missing, and {0}: specify the host:port that peers connect to")]
+    NoOwnAddress(String),
     /// The certificates cannot be read.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
@@ -109,7 +123,10 @@ impl NodeFileError {
         match self {
             NodeFileError::File { .. } | NodeFileError::DataLost(_) => true,
             NodeFileError::Node(RaftNodeError::Launch(error)) => error.needs_correction(),
-            NodeFileError::Credentials(_) | NodeFileError::Metrics(..) | NodeFileError::Node(_) => false,
+            NodeFileError::NoOwnAddress(_)
+            | NodeFileError::Credentials(_)
+            | NodeFileError::Metrics(..)
+            | NodeFileError::Node(_) => false,
         }
     }
 
@@ -170,9 +187,11 @@ impl NodeFile {
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
         let Parsed { mut settings, scrub_rate, priority, warnings } =
             Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
-        let completed = settings.complete(path).map_err(|problem| wrong(&problem))?;
+        let completed = settings.complete(path);
+        // With peers, a wildcard would be an error.
+        let peers = completed.derivation.as_ref().map(|_| core::mem::take(&mut settings.peers));
         let runnable = settings.runnable().map_err(|error| wrong(&error))?;
-        Ok(NodeFile {
+        let mut file = NodeFile {
             path: path.to_owned(),
             settings,
             runnable,
@@ -187,7 +206,11 @@ impl NodeFile {
             key_warnings: warnings,
             completed,
             has_directive: ENROLLED.is_in(&text),
-        })
+        };
+        if let Some(peers) = peers {
+            file.derive_address(peers);
+        }
+        Ok(file)
     }
 
     /// Reads the certificates of the node.
@@ -283,7 +306,12 @@ impl NodeFile {
                 lineage: self.expected_lineage(),
                 priority: self.priority,
                 scrub_rate: self.scrub_rate,
-                virtual_nodes: self.settings.partitioning.as_ref().map(|given| given.virtual_nodes),
+                virtual_nodes: self
+                    .settings
+                    .partitioning
+                    .as_ref()
+                    .map(|given| given.virtual_nodes)
+                    .filter(|count| *count <= VIRTUAL_NODES_MAX),
                 first_election: None,
             },
             shared: Some(template::shared(&self.settings)),
@@ -297,8 +325,8 @@ impl NodeFile {
             return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
         }
         let credentials = self.credentials()?;
-        if self.completed.has_derived_address {
-            let address = &self.runnable.advertise_address;
+        let address = self.own_address()?;
+        if self.completed.derivation.is_some() {
             tracing::info!("this node advertises {address}; set advertise_address to use another address");
         }
         if let Err(error) = credentials.verify() {

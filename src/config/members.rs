@@ -24,16 +24,19 @@ impl NodeFile {
     /// [remembered](Self::remember_members) members.
     #[must_use]
     pub fn addresses(&self) -> Vec<PeerName> {
-        let remembered = self.caches(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
-        let remembered =
-            remembered.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok());
         let mut addresses = vec![self.runnable.advertise_address.clone()];
-        for address in self.settings.peers.iter().cloned().chain(remembered) {
+        for address in self.settings.peers.iter().cloned().chain(self.remembered_members()) {
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
         }
         addresses
+    }
+
+    pub(super) fn remembered_members(&self) -> impl Iterator<Item = PeerName> {
+        let texts = self.caches(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
+        Vec::from_iter(texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok()))
+            .into_iter()
     }
 
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.

@@ -1,5 +1,6 @@
 //! Finds the keys of a file that are valid, but probably do not have the intended effect.
 
+use super::file::VIRTUAL_NODES_MAX;
 use super::{Cluster, NodeFile, Settings, prepare::config_of};
 use crate::base::primitives::to_u64;
 use crate::node::Limits;
@@ -51,6 +52,11 @@ impl NodeFile {
         warnings.extend(
             self.key_warnings.iter().cloned().chain(self.tiny_sizes()).chain(tiny_times(&self.settings)),
         );
+        if self.settings.partitioning.as_ref().is_some_and(|given| given.virtual_nodes > VIRTUAL_NODES_MAX) {
+            warnings.push(format!(
+                "partitioning.virtual_nodes is ignored, because it exceeds {VIRTUAL_NODES_MAX}"
+            ));
+        }
         if self.founds && !self.settings.peers.is_empty() {
             warnings.push(
                 "a node with peers founds no cluster alone, so `--found` only lets it join any cluster"

@@ -125,7 +125,7 @@ impl NodeFile {
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         check_vacant(&folder)?;
         let credentials = self.credentials()?;
-        check_none_answers(&backup, &credentials, &self.runnable.advertise_address)?;
+        check_none_answers(&backup, &credentials, self.own_address()?)?;
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
         self.begin_anew(lineage);
@@ -295,7 +295,7 @@ impl NodeFile {
         // If this directory is a copy, the original answers at its own address.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
         if is_independent {
-            return check_addresses(addresses, true, &credentials, &self.runnable.advertise_address);
+            return check_addresses(addresses, true, &credentials, self.own_address()?);
         }
         let found = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),

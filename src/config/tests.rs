@@ -499,7 +499,8 @@ fn setting_that_does_not_apply_causes_a_warning() {
         ("raft: {snapshot_bytes: 64}", "only 64 bytes"),
         ("limits: {connections_max: 10000}", "client_connections_max"),
         ("recorder: {enabled: false, payloads: whole}", "enabled: false"),
-        ("partitioning: {fence_delay_ms: 4000}", "needs gossip"),
+        ("partitioning: {fence_delay_ms: 4000}", "without gossip"),
+        ("partitioning: {virtual_nodes: 2000000}", "exceeds 16384"),
         ("partitioning: {fetch_wait_max_ms: 5000}", "a quarter"),
         ("partitioning: {unfence_hold_ms: 10min}", "at most 300s"),
     ] {

@@ -13,6 +13,7 @@ use super::audit::AuditLog;
 use super::demand::Demand;
 use super::handle::reject;
 use super::observed::ObservedNode;
+use super::storage_thread::OperationKind;
 use super::timer::{Due, Timer};
 use super::workers::Workers;
 use super::{Clock, DriverError, Inbound, ReplyTo, Transport};
@@ -122,8 +123,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Starts the last task of the store, and the job that drops the state machine, which may block.
     fn finish_node(&mut self) {
         let Some((task, job)) = self.node.finish() else { return };
-        let kind = self.demand.kind_of(&task);
-        self.workers.start_task(task, kind);
+        self.workers.start_task(task, OperationKind::Last);
         if let Some(job) = job {
             self.workers.start_job(job);
         }

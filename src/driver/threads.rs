@@ -8,8 +8,8 @@ use super::pool::Pool;
 use super::storage_thread::{Maintenance, Operation, OperationKind, StorageThread};
 use crate::storage::Storage;
 
-/// The storage thread, whose operations have results of type `T`, and the threads for jobs.
-pub(super) struct Threads<T> {
+/// The storage thread, whose operations are of type `T`, and the threads for jobs.
+pub(super) struct Threads<T: Operation> {
     /// `None` once closed, like the pool.
     store: Option<(StorageThread<T>, oneshot::Receiver<()>)>,
     /// Thread of the state machine, from its first job on.
@@ -17,24 +17,19 @@ pub(super) struct Threads<T> {
     pool: Option<Pool>,
 }
 
-impl<T: Send + 'static> Threads<T> {
+impl<T: Operation> Threads<T> {
     pub(super) fn start(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T>,
+        outbox: mpsc::UnboundedSender<T::Output>,
         maintenance: Option<Maintenance>,
     ) -> std::io::Result<Threads<T>> {
         let pool = Some(Pool::start()?);
         Ok(Threads { store: Some(StorageThread::start(storage, outbox, maintenance)?), executor: None, pool })
     }
 
-    /// Queues an operation of the store. It must not panic.
-    pub(super) fn on_store(
-        &self,
-        kind: OperationKind,
-        run: impl FnOnce(&mut dyn Storage) -> Option<T> + Send + 'static,
-    ) {
+    pub(super) fn on_store(&self, kind: OperationKind, operation: T) {
         if let Some((thread, _)) = &self.store {
-            thread.send(Operation { kind, run: Box::new(run) });
+            thread.send(kind, operation);
         }
     }
 

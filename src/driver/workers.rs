@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::storage_thread::OperationKind;
+use super::storage_thread::{Operation, OperationKind};
 use super::threads::Threads;
 use crate::node::{NodeInput, NodeJob, StoreTask};
 use crate::storage::Storage;
@@ -22,9 +22,17 @@ pub(crate) trait Workers {
 
 /// The workers of production: one thread for the store, one for the state machine, and a pool for the other jobs.
 pub(crate) struct ThreadWorkers {
-    threads: Threads<NodeInput>,
+    threads: Threads<StoreTask>,
     outbox: mpsc::UnboundedSender<NodeInput>,
     results: mpsc::UnboundedReceiver<NodeInput>,
+}
+
+impl Operation for StoreTask {
+    type Output = NodeInput;
+
+    fn run(self, storage: &mut dyn Storage) -> Option<NodeInput> {
+        Some(StoreTask::run(self, storage))
+    }
 }
 
 impl ThreadWorkers {
@@ -36,7 +44,7 @@ impl ThreadWorkers {
 
 impl Workers for ThreadWorkers {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
-        self.threads.on_store(kind, |storage| Some(task.run(storage)));
+        self.threads.on_store(kind, task);
     }
 
     fn start_job(&mut self, job: NodeJob) {

@@ -1,24 +1,26 @@
 //! Derives the address that a node advertises if it listens on a wildcard.
 //!
 //! It is the source address of this host's routes to the peers. If no peer has a name in DNS yet, as for the first of several
-//! containers, it is the only address of this host. Nothing is sent to find either.
+//! containers, it is the only address of this host. A member never guesses like that, because its real link may be down: it
+//! takes only the address that its cluster knows. Nothing is sent to find any of these.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use crate::base::id::PeerName;
 
-/// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
-pub(super) const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
-
 /// The reason why no address can be derived.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum NoOwnAddress {
     #[error("this host reaches its peers from different addresses ({})", list(.0))]
     SeveralRoutes(BTreeSet<IpAddr>),
-    #[error("no peer can be resolved and routed to, and this host has several addresses ({})", list(.0))]
+    #[error("this host has no route to its peers")]
+    NoRoute,
+    #[error("no name of a peer resolves, and this host lacks the address that its cluster knows")]
+    Gone,
+    #[error("no peer shows which address of this host to use ({})", list(.0))]
     SeveralInterfaces(BTreeSet<IpAddr>),
-    #[error("no peer can be resolved and routed to, and this host has no address that other hosts can use")]
+    #[error("this host has no address that other hosts can use")]
     NoInterface,
 }
 
@@ -27,26 +29,45 @@ fn list(addresses: &BTreeSet<IpAddr>) -> String {
 }
 
 /// Returns the address at which the peers reach a socket on the wildcard `bind`. This blocks for DNS lookups.
+///
+/// `members` are the addresses in the node's cluster, if it has one.
 pub(crate) fn derive<'a>(
     bind: SocketAddr,
     peers: impl IntoIterator<Item = &'a PeerName>,
+    members: &[SocketAddr],
 ) -> Result<SocketAddr, NoOwnAddress> {
     let listens_at = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
     let sources_to = |peer: &PeerName| {
-        let found = peer.as_str().to_socket_addrs().into_iter().flatten();
-        let found = found.filter(|address| !peer.has_name() || address.ip() != DEBIAN_SELF);
-        found.filter_map(source_to).filter(listens_at).collect()
+        // Many systems map their own name to a loopback address.
+        let found =
+            Vec::from_iter(resolve(peer).filter(|address| peer.is_local() || !address.ip().is_loopback()));
+        (!found.is_empty()).then(|| found.into_iter().filter_map(source_to).filter(listens_at).collect())
     };
-    let interfaces = || {
-        let all = if_addrs::get_if_addrs().unwrap_or_default();
-        all.iter()
+    let all = if_addrs::get_if_addrs().unwrap_or_default();
+    let host = Host {
+        routes: peers.into_iter().map(sources_to).collect(),
+        interfaces: all
+            .iter()
             .filter(|interface| interface.is_oper_up())
             .map(if_addrs::Interface::ip)
             .filter(listens_at)
-            .collect()
+            .collect(),
+        members: members.iter().filter(|member| member.port() == bind.port()).map(SocketAddr::ip).collect(),
     };
-    let routes = Vec::from_iter(peers.into_iter().map(sources_to));
-    choose(&routes, interfaces).map(|ip| SocketAddr::new(ip, bind.port()))
+    host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
+}
+
+/// Returns whether every address of a name leads to the socket on the wildcard `bind`. This blocks for a DNS lookup.
+#[cfg(feature = "config-base")]
+pub(crate) fn is_own(name: &PeerName, bind: SocketAddr) -> bool {
+    let is_here =
+        |address: &SocketAddr| address.ip().is_loopback() || source_to(*address) == Some(address.ip());
+    let found = Vec::from_iter(resolve(name));
+    !found.is_empty() && found.iter().all(|address| address.port() == bind.port() && is_here(address))
+}
+
+fn resolve(name: &PeerName) -> impl Iterator<Item = SocketAddr> {
+    name.as_str().to_socket_addrs().into_iter().flatten()
 }
 
 /// Asks the routing table. Connecting a UDP socket sends nothing.
@@ -58,29 +79,45 @@ fn source_to(peer: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }
 
-/// Chooses among the source addresses for each peer. It prefers IPv4 if both versions would do.
-fn choose(
-    routes: &[BTreeSet<IpAddr>],
-    interfaces: impl FnOnce() -> BTreeSet<IpAddr>,
-) -> Result<IpAddr, NoOwnAddress> {
-    let is_on_one_host = routes.iter().all(|sources| sources.iter().any(IpAddr::is_loopback));
-    let is_usable = |ip: &&IpAddr| match ip {
-        _ if ip.is_loopback() => is_on_one_host && !routes.is_empty(),
-        IpAddr::V4(ip) => !ip.is_unspecified(),
-        IpAddr::V6(ip) => !ip.is_unspecified() && !ip.is_unicast_link_local(),
-    };
-    let usable = |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
-    let known = Vec::from_iter(routes.iter().map(usable).filter(|sources| !sources.is_empty()));
-    if let Some(common) = known.iter().cloned().reduce(|common, sources| &common & &sources) {
-        return only(&common)
-            .ok_or_else(|| NoOwnAddress::SeveralRoutes(known.into_iter().flatten().collect()));
+/// What a host knows about its addresses.
+struct Host {
+    /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
+    routes: Vec<Option<BTreeSet<IpAddr>>>,
+    interfaces: BTreeSet<IpAddr>,
+    members: BTreeSet<IpAddr>,
+}
+
+impl Host {
+    /// Prefers IPv4 if both versions would do.
+    fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
+        let is_local = |sources: &Option<BTreeSet<IpAddr>>| sources.iter().flatten().any(IpAddr::is_loopback);
+        let is_on_one_host = !self.routes.is_empty() && self.routes.iter().all(is_local);
+        let is_usable = |ip: &&IpAddr| match ip {
+            _ if ip.is_loopback() => is_on_one_host,
+            IpAddr::V4(ip) => !ip.is_unspecified(),
+            IpAddr::V6(ip) => !ip.is_unspecified() && !ip.is_unicast_link_local(),
+        };
+        let usable =
+            |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
+        let routes =
+            Vec::from_iter(self.routes.iter().flatten().map(usable).filter(|sources| !sources.is_empty()));
+        if let Some(common) = routes.iter().cloned().reduce(|common, sources| &common & &sources) {
+            return only(&common)
+                .ok_or_else(|| NoOwnAddress::SeveralRoutes(routes.into_iter().flatten().collect()));
+        }
+        let own = usable(&self.interfaces);
+        if let Some(known) = only(&(&own & &self.members)) {
+            Ok(known)
+        } else if self.routes.iter().flatten().any(BTreeSet::is_empty) {
+            Err(NoOwnAddress::NoRoute)
+        } else if self.members.len() > 1 {
+            Err(NoOwnAddress::Gone)
+        } else if own.is_empty() {
+            Err(NoOwnAddress::NoInterface)
+        } else {
+            only(&own).ok_or(NoOwnAddress::SeveralInterfaces(own))
+        }
     }
-    let own = usable(&interfaces());
-    only(&own).ok_or(if own.is_empty() {
-        NoOwnAddress::NoInterface
-    } else {
-        NoOwnAddress::SeveralInterfaces(own.clone())
-    })
 }
 
 /// Returns the only address of the lowest IP version among these.
@@ -97,26 +134,42 @@ mod tests {
         addresses.split_whitespace().map(|ip| ip.parse().unwrap()).collect()
     }
 
+    /// A route of `?` stands for a name that does not resolve.
+    fn choose(routes: &[&str], interfaces: &str, members: &str) -> Option<String> {
+        let routes = routes.iter().map(|sources| (*sources != "?").then(|| set(sources))).collect();
+        Host { routes, interfaces: set(interfaces), members: set(members) }
+            .choose()
+            .ok()
+            .map(|ip| ip.to_string())
+    }
+
     #[test]
     fn address_is_unambiguous_and_usable_by_every_peer() {
         let (one, two) = ("127.0.0.1 10.0.0.5 fe80::1", "127.0.0.1 10.0.0.5 172.17.0.1");
         for (routes, interfaces, chosen) in [
             (&["10.0.0.5", "10.0.0.5"][..], two, Some("10.0.0.5")),
-            (&["10.0.0.5", ""], two, Some("10.0.0.5")),
+            (&["10.0.0.5", "?"], two, Some("10.0.0.5")),
             (&["10.0.0.5", "172.17.0.1"], two, None),
             (&["10.0.0.5 172.17.0.1"], two, None),
             (&["10.0.0.5 2001:db8::5", "10.0.0.5 2001:db8::5"], two, Some("10.0.0.5")),
             (&["10.0.0.5 2001:db8::5", "2001:db8::5"], two, Some("2001:db8::5")),
             (&["127.0.0.1", "127.0.0.1 ::1"], two, Some("127.0.0.1")),
             (&["127.0.0.1", "10.0.0.5"], two, Some("10.0.0.5")),
-            (&["127.0.0.1", ""], one, Some("10.0.0.5")),
-            (&["", ""], two, None),
+            (&["127.0.0.1", "?"], one, Some("10.0.0.5")),
+            (&["?", "?"], two, None),
+            (&["", ""], one, None),
             (&[], one, Some("10.0.0.5")),
             (&[], "127.0.0.1", None),
         ] {
-            let found =
-                choose(&Vec::from_iter(routes.iter().map(|sources| set(sources))), || set(interfaces));
-            assert_eq!(found.ok(), chosen.map(|ip| ip.parse().unwrap()), "{routes:?} on {interfaces}");
+            assert_eq!(choose(routes, interfaces, "").as_deref(), chosen, "{routes:?} on {interfaces}");
         }
+    }
+
+    #[test]
+    fn member_without_a_route_takes_only_the_address_that_its_cluster_knows() {
+        let members = "10.0.0.4 10.0.0.5 10.0.0.6";
+        assert_eq!(choose(&["?", "?"], "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
+        assert_eq!(choose(&["?", "?"], "172.17.0.1", members), None);
+        assert_eq!(choose(&[], "10.0.0.9", "10.0.0.5").as_deref(), Some("10.0.0.9"));
     }
 }

@@ -140,6 +140,15 @@ fn topic_is_trimmed_backed_up_and_restored() {
 }
 
 #[test]
+fn task_of_a_dropped_node_does_not_keep_the_directory_locked() {
+    let directory = tempfile::tempdir().unwrap();
+    let Driven { node, storage, .. } = Driven::start(directory.path());
+    let _queued = node.finish();
+    drop(storage);
+    Driven::start(directory.path());
+}
+
+#[test]
 fn policy_is_changed_and_read() {
     let directory = tempfile::tempdir().unwrap();
     let mut driven = Driven::start(directory.path());

@@ -66,8 +66,7 @@ impl Access {
     pub fn as_operator(&self) -> Access {
         let is_there =
             |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
-        let of_node = || Some(NodeFile::read(&self.config).ok()?.operator).filter(is_there);
-        let beside = Some(self.config.with_file_name("operator")).filter(is_there).or_else(of_node);
+        let beside = Some(crate::file::operator(&self.config)).filter(is_there);
         let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
         Access { config: self.config.clone(), operator: self.operator.clone().or(beside) }
     }

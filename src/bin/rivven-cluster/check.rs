@@ -180,7 +180,9 @@ async fn check_names(file: &NodeFile) -> Vec<Finding> {
     for (what, lookup) in lookups {
         findings.push((what, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
     }
-    let problem = if let Err(problem) = check_address(&own.advertise_address) {
+    let problem = if let Err(error) = file.own_address() {
+        error.to_string()
+    } else if let Err(problem) = check_address(&own.advertise_address) {
         problem
     } else if own.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
         "other hosts cannot reach this node at a loopback address: use a name or an address of this host"

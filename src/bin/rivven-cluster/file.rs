@@ -35,3 +35,8 @@ pub fn files_of(holder: &Path, tls: &TlsPaths) -> CredentialFiles {
     let authority = if !tls.ca.exists() && beside.exists() { beside } else { tls.ca.clone() };
     CredentialFiles { authority, certificate: with("pem"), key: with("key") }
 }
+
+/// Returns the path of the operator's certificate and key for a configuration file, without `.pem` and `.key`.
+pub fn operator(config: &Path) -> PathBuf {
+    NodeFile::read(config).map_or_else(|_| config.with_file_name("operator"), |file| file.operator)
+}

@@ -181,7 +181,7 @@ fn confirm_and_restore(
             config.display()
         );
         note_missing_root(config);
-    } else if !config.with_file_name("operator.pem").exists() {
+    } else if !file::operator(config).with_extension("pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
              up the whole node, empty the data directory and repeat this with --authority."
@@ -195,7 +195,7 @@ fn confirm_and_restore(
 }
 
 fn note_revoked_operator(config: &Path) {
-    match CertificateId::read(&config.with_file_name("operator.pem")) {
+    match CertificateId::read(&file::operator(config).with_extension("pem")) {
         Ok((_, name)) if name.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {name}.")
         }

@@ -103,6 +103,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     }
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
+    let address = file.runnable.advertise_address.clone();
     let print = if options.json { print_json } else { print_text };
     let started = tokio::select! {
         biased;
@@ -113,7 +114,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     let node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
-        say(&format!("node {id} listens on {bind}"));
+        say(&format!("node {id} listens on {bind}, and advertises {address}"));
     }
     let supervisor = Supervisor::connect();
     supervisor.is_running();

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{Completion, Disk, PendingInput, PendingUpkeep};
 use crate::application::state_machine::{Frozen, catch_panic};
 use crate::base::id::{ReadId, WriteId};
-use crate::driver::storage_thread::OperationKind;
+use crate::driver::storage_thread::{Operation, OperationKind};
 use crate::driver::threads::Threads;
 use crate::node::{BackgroundJob, StoreGuard, WriteBatch};
 use crate::partition::log::Read;
@@ -27,12 +27,24 @@ use crate::storage::{Storage, StorageError};
 ///
 /// Inside [`run_dedicated`](crate::driver::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
-    threads: Threads<Completion>,
+    threads: Threads<Call>,
     shared: Arc<Shared>,
     has_saver: bool,
     results: mpsc::UnboundedReceiver<Completion>,
     /// Result of the check for room that is in progress.
     room: Option<oneshot::Receiver<bool>>,
+}
+
+struct Call(Run);
+
+type Run = Box<dyn FnOnce(&mut dyn Storage) -> Option<Completion> + Send>;
+
+impl Operation for Call {
+    type Output = Completion;
+
+    fn run(self, storage: &mut dyn Storage) -> Option<Completion> {
+        self.0(storage)
+    }
 }
 
 struct Shared {
@@ -80,7 +92,7 @@ impl ThreadDisk {
         run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        self.threads.on_store(kind, move |storage| run(&shared, storage));
+        self.threads.on_store(kind, Call(Box::new(move |storage| run(&shared, storage))));
     }
 
     /// Queues an operation whose result has a channel of its own. That closes if the store has failed.
@@ -110,7 +122,7 @@ impl ThreadDisk {
     }
 
     fn finish(&self) {
-        self.on_store(OperationKind::Other, |shared, storage| {
+        self.on_store(OperationKind::Last, |shared, storage| {
             shared.guard.finish(storage);
             None
         });

@@ -32,16 +32,17 @@ pub(crate) enum OperationKind {
     Write,
     /// A short write, during which the node will probably have nothing else to do.
     LoneWrite,
+    /// Closes the store, after all reads, too.
+    Last,
     Other,
 }
 
-/// An operation of the store, which may have a result of type `T`.
-pub(super) struct Operation<T> {
-    pub(super) kind: OperationKind,
-    pub(super) run: Run<T>,
-}
+/// An operation of the store. It must not panic.
+pub(super) trait Operation: Send + 'static {
+    type Output: Send;
 
-type Run<T> = Box<dyn FnOnce(&mut dyn Storage) -> Option<T> + Send>;
+    fn run(self, storage: &mut dyn Storage) -> Option<Self::Output>;
+}
 
 /// A step of maintenance, for a store whose node does not schedule that. It returns whether more work remains.
 pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
@@ -49,9 +50,9 @@ pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 /// Operations that wait for the storage thread.
 struct Queue<T> {
     /// All operations but reads, in order.
-    writes: VecDeque<Operation<T>>,
+    writes: VecDeque<(OperationKind, T)>,
     /// Reads, each with the number of writes that were queued before it.
-    reads: VecDeque<(u64, Operation<T>)>,
+    reads: VecDeque<(u64, T)>,
     begun: u64,
     done: u64,
     /// Whether the last operation was a write.
@@ -63,21 +64,22 @@ impl<T> Queue<T> {
         Queue { writes: VecDeque::new(), reads: VecDeque::new(), begun: 0, done: 0, has_written: false }
     }
 
-    fn push(&mut self, operation: Operation<T>) {
-        if operation.kind == OperationKind::Read {
+    fn push(&mut self, kind: OperationKind, operation: T) {
+        if kind == OperationKind::Read {
             self.reads.push_back((self.begun, operation));
         } else {
             self.begun += 1;
-            self.writes.push_back(operation);
+            self.writes.push_back((kind, operation));
         }
     }
 
     /// Takes the next operation, alternating between writes and reads.
-    fn take(&mut self) -> Option<Operation<T>> {
-        let is_turn = self.has_written || self.writes.is_empty();
+    fn take(&mut self) -> Option<(OperationKind, T)> {
+        let is_turn =
+            self.has_written || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
         self.has_written = false;
         if let Some((_, read)) = self.reads.pop_front_if(|(before, _)| is_turn && *before <= self.done) {
-            return Some(read);
+            return Some((OperationKind::Read, read));
         }
         let write = self.writes.pop_front()?;
         self.done += 1;
@@ -91,12 +93,12 @@ impl<T> Queue<T> {
 }
 
 /// Sends operations to a storage thread. When this is dropped, the thread completes them and drops the store.
-pub(super) struct StorageThread<T>(Arc<Shared<T>>);
+pub(super) struct StorageThread<T: Operation>(Arc<Shared<T>>);
 
-struct Shared<T> {
+struct Shared<T: Operation> {
     state: Mutex<State<T>>,
     has_changed: Condvar,
-    outbox: mpsc::UnboundedSender<T>,
+    outbox: mpsc::UnboundedSender<T::Output>,
 }
 
 struct State<T> {
@@ -106,11 +108,11 @@ struct State<T> {
     is_closed: bool,
 }
 
-impl<T: Send + 'static> StorageThread<T> {
+impl<T: Operation> StorageThread<T> {
     /// Moves `storage` to a new thread. The returned channel closes when the store may be opened again.
     pub(super) fn start(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T>,
+        outbox: mpsc::UnboundedSender<T::Output>,
         maintenance: Option<Maintenance>,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
         let shared = Arc::new(Shared::new(storage, outbox, maintenance));
@@ -123,11 +125,11 @@ impl<T: Send + 'static> StorageThread<T> {
     }
 
     /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
-    pub(super) fn send(&self, operation: Operation<T>) {
+    pub(super) fn send(&self, kind: OperationKind, operation: T) {
         let mut state = self.0.state();
-        let is_for_here = operation.kind == OperationKind::LoneWrite
+        let is_for_here = kind == OperationKind::LoneWrite
             && state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
-        state.queue.push(operation);
+        state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.0);
         if !(is_for_here && runtime::defer(Box::new(move || shared.write_here()))) {
@@ -136,17 +138,17 @@ impl<T: Send + 'static> StorageThread<T> {
     }
 }
 
-impl<T> Drop for StorageThread<T> {
+impl<T: Operation> Drop for StorageThread<T> {
     fn drop(&mut self) {
         lock(&self.0.state).is_closed = true;
         self.0.has_changed.notify_one();
     }
 }
 
-impl<T: 'static> Shared<T> {
+impl<T: Operation> Shared<T> {
     fn new(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T>,
+        outbox: mpsc::UnboundedSender<T::Output>,
         maintenance: Option<Maintenance>,
     ) -> Shared<T> {
         let tidies_at = maintenance.as_ref().map(|_| Instant::now() + IDLE_TIME);
@@ -186,7 +188,7 @@ impl<T: 'static> Shared<T> {
     fn write_here(self: Arc<Shared<T>>) -> runtime::Report {
         let state = self.state();
         let is_alone = state.queue.len() == 1
-            && state.queue.writes.front().is_some_and(|write| write.kind == OperationKind::LoneWrite);
+            && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::LoneWrite);
         let was_tidy = state.store.as_ref().is_some_and(|store| store.tidies_at.is_none());
         let result = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
         let state = self.state();
@@ -201,7 +203,7 @@ impl<T: 'static> Shared<T> {
     }
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
-    fn step(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T> {
+    fn step(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T::Output> {
         let (mut store, operation) = (state.store.take()?, state.queue.take());
         drop(state);
         let result = store.perform(operation);
@@ -209,7 +211,7 @@ impl<T: 'static> Shared<T> {
         result
     }
 
-    fn report(&self, result: Option<T>) {
+    fn report(&self, result: Option<T::Output>) {
         if let Some(result) = result {
             let _ = self.outbox.send(result);
         }
@@ -231,14 +233,14 @@ struct Store {
 
 impl Store {
     /// Performs an operation, or a step of maintenance if there is none.
-    fn perform<T>(&mut self, operation: Option<Operation<T>>) -> Option<T> {
-        let Some(Operation { kind, run }) = operation else {
+    fn perform<T: Operation>(&mut self, operation: Option<(OperationKind, T)>) -> Option<T::Output> {
+        let Some((kind, operation)) = operation else {
             let has_more = self.maintenance.as_mut().is_some_and(|step| step(&mut *self.storage));
             self.tidies_at = has_more.then(|| Instant::now() + IDLE_TIME);
             return None;
         };
         let began = Instant::now();
-        let result = run(&mut *self.storage);
+        let result = operation.run(&mut *self.storage);
         let ended = Instant::now();
         if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
             self.slow_writes =

@@ -131,18 +131,31 @@ async fn panic_during_a_read_is_reported_without_a_write() {
     disk.close().await;
 }
 
-fn operation(kind: OperationKind) -> Operation<()> {
-    Operation { kind, run: Box::new(|_| None) }
+impl Operation for () {
+    type Output = ();
+
+    fn run(self, _: &mut dyn Storage) -> Option<()> {
+        None
+    }
 }
 
 #[test]
 fn read_waits_for_all_earlier_writes_and_no_later_one() {
     let mut queue = Queue::new();
     for kind in [OperationKind::Write, OperationKind::Write, OperationKind::Read, OperationKind::Write] {
-        queue.push(operation(kind));
+        queue.push(kind, ());
     }
     let mut order = core::iter::from_fn(|| queue.take());
-    assert_eq!(order.position(|operation| operation.kind == OperationKind::Read), Some(2));
+    assert_eq!(order.position(|(kind, ())| kind == OperationKind::Read), Some(2));
+}
+
+#[test]
+fn store_is_closed_after_all_reads() {
+    let (mut queue, kinds) = (Queue::new(), [OperationKind::Read, OperationKind::Read, OperationKind::Last]);
+    for kind in kinds {
+        queue.push(kind, ());
+    }
+    assert!(core::iter::from_fn(|| queue.take()).map(|(kind, ())| kind).eq(kinds));
 }
 
 #[test]
@@ -151,7 +164,7 @@ fn runtime_performs_a_write_only_if_no_other_operation_waits() {
         let shared =
             Arc::new(Shared::new(Box::new(MemoryStorage::default()), mpsc::unbounded_channel().0, None));
         for _ in 0..queued {
-            shared.state().queue.push(operation(OperationKind::LoneWrite));
+            shared.state().queue.push(OperationKind::LoneWrite, ());
         }
         Arc::clone(&shared).write_here()();
         assert_eq!(shared.state().queue.len(), left);

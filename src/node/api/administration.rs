@@ -52,7 +52,8 @@ impl Request {
 
     /// Creates a request for a new topic, whose replicas it places by the [metadata](Reply::metadata).
     ///
-    /// The reply is [`Reply::Ordered`]. The other changes of topics are variants of [`Command`].
+    /// The reply is [`Reply::Ordered`]. The other changes of topics are [`Command`]s in a
+    /// [`Proposal::Metadata`](crate::session::Proposal::Metadata).
     ///
     /// # Errors
     ///
@@ -96,8 +97,8 @@ impl Request {
         NodeRequest::Access(AccessQuery::Sessions(selector, from)).into()
     }
 
-    /// Creates a request that ends at most 1,024 sessions of others. Its sender and its reply are those of
-    /// [`change_policy`](Request::change_policy).
+    /// Creates a request that ends sessions of others. Its sender and its reply are those of
+    /// [`change_policy`](Request::change_policy). A node rejects a request for more than 1,024 as forbidden.
     #[must_use]
     pub fn end_sessions(sessions: Vec<LogIndex>, release: Release) -> Request {
         NodeRequest::EndSessions(Termination { sessions, release }).into()

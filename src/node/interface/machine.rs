@@ -166,7 +166,8 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.
     ///
-    /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it.
+    /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it. Until the node
+    /// is finished or dropped, it has the [saver](crate::node::Storage::detach_saver) of the store, and with that its lock.
     pub fn finish(mut self) -> StoreTask {
         self.duties.task(StoreOperation::Finish)
     }

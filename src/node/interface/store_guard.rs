@@ -1,7 +1,8 @@
 //! What all operations of one store share: its first final error, and its saver of snapshots.
 
 use core::fmt;
-use std::sync::{Mutex, OnceLock};
+use core::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock, TryLockError};
 
 use super::storage::{SnapshotSaver, Storage, StorageError};
 use crate::application::state_machine::catch_panic;
@@ -14,8 +15,9 @@ pub(crate) struct StoreGuard {
     failure: OnceLock<StorageError>,
     /// Whether the store has offered a saver, once it was asked.
     has_saver: OnceLock<bool>,
-    /// `None` again after the store was closed.
+    /// `None` again after the node has ended, because the saver may hold the lock of the store.
     saver: Mutex<Option<Box<dyn SnapshotSaver>>>,
+    is_released: AtomicBool,
 }
 
 impl StoreGuard {
@@ -35,15 +37,36 @@ impl StoreGuard {
     /// Takes the saver of the store at the first call. Returns whether there is one.
     pub(crate) fn detach_saver(&self, storage: &mut (impl Storage + ?Sized)) -> bool {
         *self.has_saver.get_or_init(|| {
-            let mut saver = lock(&self.saver);
-            *saver = storage.detach_saver();
-            saver.is_some()
+            self.with_saver(|saver| {
+                *saver = storage.detach_saver();
+                saver.is_some()
+            })
         })
     }
 
     /// Saves a snapshot with the detached saver.
     pub(crate) fn save_beside(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        lock(&self.saver).as_mut().ok_or_else(|| failed("it is closed".to_owned()))?.save(snapshot)
+        self.with_saver(|saver| {
+            saver.as_mut().ok_or_else(|| failed("it is closed".to_owned()))?.save(snapshot)
+        })
+    }
+
+    fn with_saver<T>(&self, work: impl FnOnce(&mut Option<Box<dyn SnapshotSaver>>) -> T) -> T {
+        let result = work(&mut lock(&self.saver));
+        if self.is_released.load(Ordering::SeqCst) {
+            self.release_saver();
+        }
+        result
+    }
+
+    /// Drops the saver without waiting: now, or when its save ends.
+    pub(super) fn release_saver(&self) {
+        self.is_released.store(true, Ordering::SeqCst);
+        match self.saver.try_lock() {
+            Ok(mut saver) => *saver = None,
+            Err(TryLockError::Poisoned(saver)) => *saver.into_inner() = None,
+            Err(TryLockError::WouldBlock) => {}
+        }
     }
 
     /// Waits for a save in progress, and closes the store.
@@ -52,6 +75,8 @@ impl StoreGuard {
         if let Err(error) = self.perform(|| storage.finish()) {
             tracing::warn!("the store was not closed cleanly: {error}");
         }
+        // A driver may still have reads.
+        self.failure.get_or_init(|| failed("it is closed".to_owned()));
     }
 }
 

@@ -165,3 +165,10 @@ impl Watchdog {
         }
     }
 }
+
+/// The tasks and jobs of a node that has ended may stay in a queue, and must not keep its store locked.
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        self.origin.store.release_saver();
+    }
+}

@@ -31,7 +31,8 @@ pub struct Durable {
 impl Durable {
     /// Returns the batch that writes the founding record into an empty store: `node` pledges to found a cluster alone.
     ///
-    /// Write it only when you set up a new cluster, never at a start: see [`StartOptions::founding`](crate::node::StartOptions::founding).
+    /// Write it only when you set up a new cluster, never at a start, and then open the store again. See
+    /// [`StartOptions::founding`](crate::node::StartOptions::founding).
     #[must_use]
     pub fn founding_record(node: NodeId) -> WriteBatch {
         let standing = formation::VoterSet::new([node].into()).map(formation::FormationState::Pledged);

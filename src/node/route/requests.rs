@@ -61,9 +61,7 @@ impl Core<'_> {
             }
             RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
-            RemoteRequest::Metadata if awaits_ring_size(cx) => {
-                self.cx.refuse_request(id, Rejection::Busy)
-            }
+            RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.refuse_request(id, Rejection::Busy),
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
             RemoteRequest::Explain { node } => state.control.explain(cx, id, node),

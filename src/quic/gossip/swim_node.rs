@@ -238,12 +238,18 @@ impl SwimNode {
         let listening = environment.socket.local_addr().map_err(bind)?;
         if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
             let seeds = config.known_peers.clone();
-            let derived = spawn_blocking(move || own_address::derive(listening, &seeds)).await;
+            let derived = spawn_blocking(move || own_address::derive(listening, &seeds, &[])).await;
             let address = derived.map_err(|_| SwimNodeError::Stopped)?.map_err(|reason| {
                 tracing::error!("{reason}");
                 SwimNodeError::Wildcard(listening)
             })?;
-            tracing::info!("this member advertises {address}; set advertise_addr to use another address");
+            if address.ip().is_loopback() {
+                tracing::warn!(
+                    "this member advertises {address}, because its seeds are local; for other hosts, set advertise_addr"
+                );
+            } else {
+                tracing::info!("this member advertises {address}; set advertise_addr to use another address");
+            }
             config.advertise_addr = Some(address);
         }
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))

@@ -65,7 +65,9 @@ impl NodeBuilder {
         let mut plain = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
         plain.config.limits = crate::node::Limits::default();
         plain.config.partitioning = plain.config.partitioning.map(|_| crate::node::Partitioning::default());
-        if sizes(&self) != sizes(&plain) {
+        let is_recorder_sized =
+            |given: &recorder::Settings| given.bytes != recorder::Settings::in_folder(PathBuf::new()).bytes;
+        if sizes(&self) != sizes(&plain) || self.recorder.as_ref().is_some_and(is_recorder_sized) {
             tracing::warn!(
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );

@@ -73,10 +73,10 @@ impl RaftNodeError {
             | RaftNodeError::Port { .. }
             | RaftNodeError::Name(_)
             | RaftNodeError::NoOperator
-            | RaftNodeError::NoOwnAddress(_)
             | RaftNodeError::Timing(_) => true,
             RaftNodeError::Credentials(_)
             | RaftNodeError::Endpoint(_)
+            | RaftNodeError::NoOwnAddress(_)
             | RaftNodeError::Cancelled
             | RaftNodeError::Stopped => false,
         }

@@ -37,7 +37,7 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     let (Some(given), default) = (&config.partitioning, Partitioning::default()) else { return warnings };
     if !has_gossip && given.settings.fence_delay != default.settings.fence_delay {
         warnings.push(
-            "the fence delay needs gossip; without it, a node is fenced only after the maximum silence"
+            "without gossip, a crashed node is fenced only after the maximum silence, whatever the fence delay"
                 .to_owned(),
         );
     }
@@ -81,9 +81,11 @@ impl Comparison {
 
     fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
         let (id, mut found) = (node.status().node, Vec::new());
-        let ring = node.cluster_state().virtual_nodes().unwrap_or(VIRTUAL_NODES);
-        if let Some(given) = self.virtual_nodes.filter(|given| *given != ring) {
-            found.push(format!("`partitioning.virtual_nodes` is {given}, but this cluster keeps its ring of {ring}, so that no key moves"));
+        let ring = node.cluster_state().virtual_nodes();
+        if let Some(given) = self.virtual_nodes.filter(|given| *given != ring.unwrap_or(VIRTUAL_NODES)) {
+            let kept = ring
+                .map_or("the size in each client's `PartitionSettings`".to_owned(), |ring| ring.to_string());
+            found.push(format!("`partitioning.virtual_nodes: {given}` applies only to a new cluster; this one keeps {kept}, so that no key moves"));
         }
         let stored = node.metadata().node(id).map(|record| record.weight);
         if let Some((given, stored)) = self.weight.zip(stored).filter(|(given, stored)| given != stored) {

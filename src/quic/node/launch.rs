@@ -22,7 +22,6 @@ use crate::driver::workers::{ThreadWorkers, Workers};
 use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watched};
 use crate::flight::Key;
 use crate::node::{Caller, Durable, StartError};
-use crate::quic::own_address::DEBIAN_SELF;
 use crate::quic::server::newcomers::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 use crate::storage::{Owner, Storage, StorageError, SystemFolder, open_folder};
@@ -271,6 +270,9 @@ pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     let found = name.as_str().to_socket_addrs().map_err(|error| system(&what, error))?;
     listening(name, found).ok_or_else(|| system(&what, io::ErrorKind::NotFound.into()))
 }
+
+/// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
+const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 fn listening(name: &PeerName, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     let first = found.min_by_key(|address| address.ip().is_loopback())?;

@@ -146,33 +146,14 @@ impl RaftConfig {
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
-        let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
+        // Without an entry of its own, the node would advertise a loopback address on which it may not even listen.
         let wildcard =
             config.address.as_str().parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified());
-        let has_no_address = !self.addresses.contains_key(&self.node_id) && !self.peers.is_empty();
-        if let Some(wildcard) = wildcard.or((has_no_address && bind.ip().is_unspecified()).then_some(bind)) {
-            let derived = if bind.ip().is_unspecified() {
-                own_address::derive(wildcard, &config.peers)
-            } else {
-                Ok(SocketAddr::new(bind.ip(), wildcard.port()))
-            };
-            match derived {
-                Ok(address) => {
-                    tracing::info!(
-                        "node {} advertises {address}; set its entry in `addresses` to use another",
-                        config.id
-                    );
-                    config.address = address.to_string().parse()?;
-                }
-                // A node without peers reaches itself even at a wildcard.
-                Err(reason) if self.peers.is_empty() => {
-                    tracing::warn!(
-                        "node {} advertises {wildcard}, which no other host can use: {reason}",
-                        config.id
-                    );
-                }
-                Err(reason) => return Err(RaftNodeError::NoOwnAddress(reason.to_string())),
-            }
+        let port =
+            wildcard.or(bind.filter(|_| !self.addresses.contains_key(&self.node_id))).map(|own| own.port());
+        let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
+        if let Some(port) = port.filter(|port| *port != 0) {
+            derive_address(&mut config, SocketAddr::new(bind.ip(), port))?;
         }
         let mut builder =
             NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
@@ -202,6 +183,30 @@ impl RaftConfig {
         }
         warnings
     }
+}
+
+/// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
+fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), RaftNodeError> {
+    let is_wildcard = listening.ip().is_unspecified();
+    match if is_wildcard { own_address::derive(listening, &config.peers, &[]) } else { Ok(listening) } {
+        Ok(address) => {
+            tracing::info!(
+                "node {} advertises {address}; set its entry in `addresses` to use another",
+                config.id
+            );
+            config.address = address.to_string().parse()?;
+        }
+        // A node without peers reaches itself even at a wildcard.
+        Err(reason) if config.peers.is_empty() => {
+            tracing::warn!(
+                "node {} advertises {}, which no other host can use: {reason}",
+                config.id,
+                config.address
+            );
+        }
+        Err(reason) => return Err(RaftNodeError::NoOwnAddress(reason.to_string())),
+    }
+    Ok(())
 }
 
 /// Checks a configuration, and fills in the defaults.

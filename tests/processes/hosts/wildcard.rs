@@ -6,18 +6,17 @@ use tokio::runtime::Runtime;
 use super::lab::{Lab, until};
 use crate::commands::succeeded;
 
-/// The first node starts before any name resolves, as the first of several containers does.
+/// All files list all nodes. The first node starts before its peers have names, as the first of several containers does.
 #[test]
 fn three_hosts_form_a_cluster_from_the_short_file() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = [1, 2, 3].map(|number| lab.host(number, 10 + number));
     for (number, host) in (1..).zip(&mut hosts) {
-        let peers = (1..=3).filter(|peer| *peer != number).map(|peer| format!("\"node{peer}:9093\""));
-        host.configure_briefly(&Vec::from_iter(peers).join(", "));
+        lab.names.set(&format!("node{number}"), &[10 + number]);
+        host.configure_briefly(r#""node1:9093", "node2:9093", "node3:9093""#);
         host.start(true);
         let line = format!("advertises 10.77.0.1{number}:9093");
         until(&line, || host.output().contains(&line).then_some(()));
-        lab.names.set(&format!("node{number}"), &[10 + number]);
     }
     hosts[0].leader();
     until("three active nodes", || {
@@ -25,7 +24,8 @@ fn three_hosts_form_a_cluster_from_the_short_file() {
         (list.matches("active").count() >= 3).then_some(())
     });
     succeeded(&hosts[2].rivven(&["topic", "create", "orders", "--partitions", "3"]));
-    assert!(succeeded(&hosts[0].rivven(&["access", "list"])).lines().count() > 0);
+    let backup = lab.folder.path().join("backup").display().to_string();
+    succeeded(&hosts[0].rivven(&["backup", "--out", &backup]));
 }
 
 #[test]
