@@ -1,8 +1,8 @@
 //! Derives the address that a node advertises if it listens on a wildcard.
 //!
 //! It is the source address of this host's routes to the peers. If no peer has a name in DNS yet, as for the first of several
-//! containers, it is the only address of this host. A member never guesses like that, because its real link may be down: it
-//! takes only the address that its cluster knows. Nothing is sent to find any of these.
+//! containers, it is the only address of this host. A member keeps the address that its cluster knows for as long as its host has
+//! that, and never guesses another: its link may just be down. Nothing is sent to find any of these.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -14,6 +14,8 @@ use crate::base::id::PeerName;
 pub(crate) enum NoOwnAddress {
     #[error("this host reaches its peers from different addresses ({})", list(.0))]
     SeveralRoutes(BTreeSet<IpAddr>),
+    #[error("the interface with the address {0}, which the cluster knows, is down")]
+    Down(IpAddr),
     #[error("this host has no route to its peers")]
     NoRoute,
     #[error("no name of a peer resolves, and this host lacks the address that its cluster knows")]
@@ -44,14 +46,14 @@ pub(crate) fn derive<'a>(
         (!found.is_empty()).then(|| found.into_iter().filter_map(source_to).filter(listens_at).collect())
     };
     let all = if_addrs::get_if_addrs().unwrap_or_default();
+    let having = |is_up| {
+        let interfaces = all.iter().filter(move |interface| interface.is_oper_up() == is_up);
+        interfaces.map(if_addrs::Interface::ip).filter(listens_at).collect()
+    };
     let host = Host {
         routes: peers.into_iter().map(sources_to).collect(),
-        interfaces: all
-            .iter()
-            .filter(|interface| interface.is_oper_up())
-            .map(if_addrs::Interface::ip)
-            .filter(listens_at)
-            .collect(),
+        interfaces: having(true),
+        down: having(false),
         members: members.iter().filter(|member| member.port() == bind.port()).map(SocketAddr::ip).collect(),
     };
     host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
@@ -83,7 +85,9 @@ fn source_to(peer: SocketAddr) -> Option<IpAddr> {
 struct Host {
     /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
     routes: Vec<Option<BTreeSet<IpAddr>>>,
+    /// The addresses of the interfaces that are up, and of the others.
     interfaces: BTreeSet<IpAddr>,
+    down: BTreeSet<IpAddr>,
     members: BTreeSet<IpAddr>,
 }
 
@@ -99,16 +103,20 @@ impl Host {
         };
         let usable =
             |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
+        let own = usable(&self.interfaces);
+        if let Some(known) = only(&(&own & &self.members)) {
+            return Ok(known);
+        }
+        if let Some(known) = self.down.intersection(&self.members).next() {
+            return Err(NoOwnAddress::Down(*known));
+        }
         let routes =
             Vec::from_iter(self.routes.iter().flatten().map(usable).filter(|sources| !sources.is_empty()));
         if let Some(common) = routes.iter().cloned().reduce(|common, sources| &common & &sources) {
             return only(&common)
                 .ok_or_else(|| NoOwnAddress::SeveralRoutes(routes.into_iter().flatten().collect()));
         }
-        let own = usable(&self.interfaces);
-        if let Some(known) = only(&(&own & &self.members)) {
-            Ok(known)
-        } else if self.routes.iter().flatten().any(BTreeSet::is_empty) {
+        if self.routes.iter().flatten().any(BTreeSet::is_empty) {
             Err(NoOwnAddress::NoRoute)
         } else if self.members.len() > 1 {
             Err(NoOwnAddress::Gone)
@@ -137,7 +145,7 @@ mod tests {
     /// A route of `?` stands for a name that does not resolve.
     fn choose(routes: &[&str], interfaces: &str, members: &str) -> Option<String> {
         let routes = routes.iter().map(|sources| (*sources != "?").then(|| set(sources))).collect();
-        Host { routes, interfaces: set(interfaces), members: set(members) }
+        Host { routes, interfaces: set(interfaces), down: set("10.0.0.6"), members: set(members) }
             .choose()
             .ok()
             .map(|ip| ip.to_string())
@@ -166,10 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn member_without_a_route_takes_only_the_address_that_its_cluster_knows() {
-        let members = "10.0.0.4 10.0.0.5 10.0.0.6";
-        assert_eq!(choose(&["?", "?"], "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
+    fn member_keeps_the_address_that_its_cluster_knows() {
+        let members = "10.0.0.4 10.0.0.5";
+        for routes in [["?", "?"], ["172.17.0.1", "172.17.0.1"]] {
+            assert_eq!(choose(&routes, "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
+            assert_eq!(choose(&routes, "172.17.0.1", "10.0.0.4 10.0.0.6"), None, "its link is down");
+        }
         assert_eq!(choose(&["?", "?"], "172.17.0.1", members), None);
+        assert_eq!(choose(&["10.0.0.9"], "10.0.0.9", members).as_deref(), Some("10.0.0.9"));
         assert_eq!(choose(&[], "10.0.0.9", "10.0.0.5").as_deref(), Some("10.0.0.9"));
     }
 }

@@ -173,7 +173,7 @@ async fn check_names(file: &NodeFile) -> Vec<Finding> {
     let gossips_with = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossips_with).map(|peer| (format!("peer {peer}"), peer));
     let advertised = format!("advertise_address {}", own.advertise_address);
-    let names = [(advertised.clone(), &own.advertise_address)].into_iter().chain(peers);
+    let names = file.own_address().ok().map(|own| (advertised.clone(), own)).into_iter().chain(peers);
     let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address));
     let lookups: Vec<_> = names.map(|(what, name)| (what, look_up(name))).collect();
     let mut findings = Vec::new();

@@ -23,6 +23,10 @@ pub struct Attempts {
     /// Node in whose process the client runs.
     own: Option<PeerName>,
     last: Option<Attempt>,
+    /// Time at which each attempt of the present request was sent.
+    sent: SortedMap<(u64, u64), Instant>,
+    /// That time for the attempt that was answered last. After a silence, it can be an earlier one.
+    answered: Instant,
     /// The redirect that the last attempt got: its time, and the node that it names.
     redirect: Option<(Instant, PeerName)>,
     /// Number of redirects in a row that were followed without a pause.
@@ -44,7 +48,6 @@ struct Attempt {
     /// Number of the request, and of the attempt.
     id: (u64, u64),
     to: PeerName,
-    sent: Instant,
     is_open: bool,
     /// Whether it is a query that goes to the own node only because that is local.
     stays: bool,
@@ -66,7 +69,9 @@ impl Attempts {
             self.last.as_ref().is_some_and(|last| !is_recent(self.doubted.get(&last.to), AVOIDED));
         let is_first_query = id.1 == 1 && matches!(request, Request::Query { .. });
         let stays = is_first_query && self.own.as_ref() == Some(to) && self.prefers_another;
-        self.last = Some(Attempt { id, to: to.clone(), sent: now, is_open: true, stays });
+        self.last = Some(Attempt { id, to: to.clone(), is_open: true, stays });
+        self.sent.retain(|(request, _), _| *request == id.0);
+        self.sent.insert(id, now);
         self.session = None;
         if let Request::Propose(Proposal::Open { lifetime }) = request {
             self.requested = *lifetime;
@@ -102,6 +107,7 @@ impl Attempts {
 
     /// Records the outcome of an attempt, before the client handles it.
     pub fn hears(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
+        self.answered = self.sent.get(&id).copied().unwrap_or(self.answered);
         let Some(last) = self.last.as_mut().filter(|last| last.is_open && last.id == id) else { return };
         last.is_open = false;
         let (has_failed, is_own) =
@@ -132,11 +138,9 @@ impl Attempts {
             self.lifetimes.insert(*session, self.requested);
             self.session = Some(*session);
         }
-        let Some((session, last)) = self.session.filter(|_| result.is_ok()).zip(self.last.as_ref()) else {
-            return Ok(());
-        };
+        let Some(session) = self.session.filter(|_| result.is_ok()) else { return Ok(()) };
         let until = machine.session(session).and_then(|numbers| numbers.time().until());
-        let due = self.lifetimes.get(&session).map(|lifetime| last.sent + *lifetime / 10 * 9);
+        let due = self.lifetimes.get(&session).map(|lifetime| self.answered + *lifetime / 10 * 9);
         match until.zip(due).filter(|(until, due)| until != due) {
             None => Ok(()),
             Some((until, due)) => {
