@@ -30,7 +30,7 @@ impl<'a> Racks<'a> {
     }
 
     /// Returns whether a partition has a replica outside of its ISR, has too few replicas, or could span more racks.
-    #[cfg(feature = "storage")]
+    #[cfg(feature = "driver-core")]
     pub(crate) fn is_under_replicated(&self, partition: &super::metadata::Partition, factor: u16) -> bool {
         partition.in_sync.len() < partition.replicas.len().max(factor.into())
             || self.crowding(partition.settled()).is_some()

@@ -137,6 +137,7 @@ fn begun_number<F: Folder>(folder: &F) -> Option<u64> {
 
 /// Renamed to [`open_or_quarantine`].
 #[deprecated(since = "0.1.3", note = "renamed to `open_or_quarantine`")]
+#[cfg(feature = "driver-core")]
 pub fn open_or_set_aside<F: Folder>(
     folder: &F,
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
@@ -146,12 +147,14 @@ pub fn open_or_set_aside<F: Folder>(
 
 /// Renamed to [`is_being_quarantined`].
 #[deprecated(since = "0.1.3", note = "renamed to `is_being_quarantined`")]
+#[cfg(feature = "driver-core")]
 pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     is_being_quarantined(folder)
 }
 
 /// Renamed to [`quarantine_store`].
 #[deprecated(since = "0.1.3", note = "renamed to `quarantine_store`")]
+#[cfg(feature = "driver-core")]
 pub fn set_aside<F: Folder>(folder: &F) -> Result<(), StorageError> {
     quarantine_store(folder)
 }

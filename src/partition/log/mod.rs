@@ -53,6 +53,7 @@ pub struct Change {
 impl Change {
     /// Returns whether it adds records, for which a full disk has no room.
     #[must_use]
+    #[cfg(feature = "storage")]
     pub(crate) fn adds_records(&self) -> bool {
         matches!(self.what, What::Append(_)) && self.partition.tombstones_of().is_none()
     }

@@ -165,7 +165,7 @@ impl Partition {
     }
 
     /// Returns the replicas that the partition had before its reassignment, or else its replicas.
-    #[cfg(feature = "storage")]
+    #[cfg(feature = "driver-core")]
     pub(crate) fn settled(&self) -> &[NodeId] {
         self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.original)
     }
