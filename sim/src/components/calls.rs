@@ -7,6 +7,7 @@
 //! * A session gives each number to one command. A command that is too large is never sent.
 //! * An outcome that the client does not wait for has no effect.
 //! * A retry follows a pause, unless it has a new number or was redirected to another node.
+//! * A request has a further attempt in flight only after the documented silence. A command outside a session never has one.
 
 use core::time::Duration;
 
@@ -17,7 +18,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Rejection, Reply, Request};
 use rivven_cluster::raft::Position;
 use rivven_cluster::rng::{Seed, Stream};
-use rivven_cluster::session::Proposal;
+use rivven_cluster::session::{LIFETIMES, Proposal, Ticket};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
@@ -28,6 +29,11 @@ use crate::kit::runtime::panics::caught;
 
 const STEPS: u64 = 400;
 const TIMEOUT_MILLIS_MAX: u64 = 3000;
+/// The longest timeout of a patient request, which outlasts two silent attempts.
+const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
+/// Time without an answer after which the client also tries another node.
+const SILENCE: Duration = Duration::from_secs(6);
+const PAUSE_MAX: Duration = Duration::from_millis(60);
 /// Length of a command that fits into no request.
 const TOO_LARGE: usize = 64 << 20;
 
@@ -35,6 +41,8 @@ marks! {
     Applied "a command was applied",
     Retried "a command that may have been applied was retried",
     Expired "a request found its session expired",
+    Silent "a request left a silent node",
+    Late "the answer of a silent node completed a request",
     Ignored "a late or duplicated outcome was ignored",
 }
 
@@ -48,6 +56,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         now: Instant::ORIGIN,
         client: ClientMachine::new(Nodes::new((0..3).map(address).collect()), Seed::new(seed)),
         session: LogIndex::new(1),
+        lifetimes: SortedMap::new(),
         pending: SortedMap::new(),
         in_flight: Vec::new(),
         numbers: SortedMap::new(),
@@ -64,6 +73,7 @@ struct World {
     client: ClientMachine,
     /// The session that was opened last.
     session: LogIndex,
+    lifetimes: SortedMap<LogIndex, Duration>,
     pending: SortedMap<u64, Pending>,
     in_flight: Vec<Attempt>,
     /// The request that has each number of each session.
@@ -73,7 +83,8 @@ struct World {
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Kind {
     Query,
-    Open,
+    /// Opens a session with this lifetime.
+    Open(Duration),
     Command,
     InSession,
     /// The renewal or the end of a session.
@@ -85,6 +96,10 @@ struct Pending {
     until: Instant,
     /// Number of the attempt without an outcome.
     awaited: Option<u64>,
+    /// Time at which that attempt counts as silent.
+    silent_at: Option<Instant>,
+    /// Numbers of the attempts that were silent. A success of theirs still counts.
+    silent: Vec<u64>,
     /// Destination of the last attempt.
     sent_to: Option<PeerName>,
     /// Time of the last outcome that calls for a pause.
@@ -113,17 +128,19 @@ impl World {
                 }
                 11..32 if !self.in_flight.is_empty() => self.answer(),
                 _ => {
-                    let millis = self.random.below(60);
+                    let longest = if self.random.chance(1, 100) { 8000 } else { 60 };
+                    let millis = self.random.below(longest);
                     self.pass(millis);
                 }
             }
         }
-        self.pass(TIMEOUT_MILLIS_MAX);
+        self.pass(LONG_TIMEOUT_MILLIS_MAX);
         assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
     }
 
     fn begin(&mut self, id: u64) {
-        let until = self.now + Duration::from_millis(self.random.below(TIMEOUT_MILLIS_MAX));
+        let longest = if self.random.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
+        let until = self.now + Duration::from_millis(self.random.below(longest));
         let session = LogIndex::new(self.session.value() - u64::from(self.random.chance(1, 4)));
         let ask = |request| ClientInput::Ask { id, request, until };
         let execute = |command| ClientInput::Execute { id, session, command, until };
@@ -132,7 +149,7 @@ impl World {
             2..4 => (Kind::Command, ask(Request::Propose(Proposal::Command("command".into())))),
             4..7 => {
                 let lifetime = Duration::from_millis(self.random.between(1, 2000));
-                (Kind::Open, ask(Request::Propose(Proposal::Open { lifetime })))
+                (Kind::Open(lifetime), ask(Request::Propose(Proposal::Open { lifetime })))
             }
             7..9 => (Kind::Lease, execute(Bytes::new())),
             9 => (Kind::Lease, ClientInput::End { id, session, until }),
@@ -145,6 +162,8 @@ impl World {
                 kind,
                 until,
                 awaited: None,
+                silent_at: None,
+                silent: Vec::new(),
                 sent_to: None,
                 paused_at: None,
                 may_be_applied: false,
@@ -163,7 +182,14 @@ impl World {
         if self.narrates {
             println!("{:?} attempt {attempt} of request {id}: {outcome:?}", self.now);
         }
-        if let Some(pending) = self.pending.get_mut(&id).filter(|it| it.awaited == Some(attempt)) {
+        let is_final = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
+        if let Some(pending) = self.pending.get_mut(&id)
+            && (pending.awaited == Some(attempt) || is_final && pending.silent.contains(&attempt))
+        {
+            self.marks.add(Mark::Late, u64::from(pending.awaited != Some(attempt)));
+            if is_final {
+                pending.silent.clear();
+            }
             pending.awaited = None;
             pending.reply = outcome.clone().ok();
             pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
@@ -201,19 +227,54 @@ impl World {
             10 => Reply::Rejected(Rejection::TooLarge { length: 2, limit: 1 }),
             11 => Reply::Rejected(Rejection::Forbidden),
             12..14 => Reply::Expired,
-            _ if kind == Kind::Open => {
-                self.session = self.session.next();
-                Reply::Opened { session: self.session }
-            }
-            _ => Reply::Done { at: Position::default(), answer: Bytes::new() },
+            _ => self.success(kind),
         })
+    }
+
+    fn success(&mut self, kind: Kind) -> Reply {
+        let Kind::Open(lifetime) = kind else {
+            return Reply::Done { at: Position::default(), answer: Bytes::new() };
+        };
+        self.session = self.session.next();
+        self.lifetimes.insert(self.session, lifetime.clamp(LIFETIMES.0, LIFETIMES.1));
+        Reply::Opened { session: self.session }
     }
 
     fn pass(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
+        let silent = self.note_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
+        if let Some(id) = silent.iter().find(|id| self.pending.contains_key(id)) {
+            let retries = self.client.deadline().is_some_and(|deadline| deadline <= self.now + PAUSE_MAX);
+            assert!(retries, "request {id} stays at a silent node");
+            self.marks.add(Mark::Silent, 1);
+        }
         assert!(self.pending.values().all(|it| self.now < it.until), "a request outlasts its deadline");
+    }
+
+    /// Returns the requests whose attempts have become silent. These may have been applied.
+    fn note_silent_attempts(&mut self) -> Vec<u64> {
+        let mut ids = Vec::new();
+        for (id, pending) in self.pending.iter_mut() {
+            if pending.silent_at.is_some_and(|at| at <= self.now)
+                && let Some(attempt) = pending.awaited.take()
+            {
+                pending.silent.push(attempt);
+                pending.may_be_applied = true;
+                pending.paused_at = Some(self.now);
+                ids.push(*id);
+            }
+        }
+        ids
+    }
+
+    /// Returns how long the first attempt of a request may be silent, unless the request waits until its deadline.
+    fn silence_of(&self, request: &Request) -> Option<Duration> {
+        if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
+            return self.lifetimes.get(session).map(|lifetime| SILENCE.min(*lifetime / 4));
+        }
+        (!matches!(request, Request::Propose(Proposal::Command(_)))).then_some(SILENCE)
     }
 
     fn handle(&mut self, input: ClientInput) {
@@ -234,7 +295,9 @@ impl World {
     }
 
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
+        let silence = self.silence_of(request);
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
+        pending.silent_at = silence.map(|first| self.now + first * (1 << pending.silent.len()));
         assert_eq!(pending.awaited.replace(attempt), None, "request {id} has two attempts in flight");
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
         pending.sent_to = Some(to);
