@@ -18,11 +18,12 @@ use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom};
 use rivven_cluster::state_machine::Context;
 use rivven_cluster::{
-    Consumer, GroupConsumer, KeyValue, PartitionManager, Producer, RaftNode, Replicated, Typed,
+    Consumer, GroupConsumer, KeyValue, PartitionManager, Producer, RaftConfig, RaftNode, Replicated, Typed,
 };
 
 use crate::support::ports::free_address;
 use crate::support::{Nodes, PATIENCE, text};
+use crate::waiting::until;
 
 /// Runs the calling test again in a new process, unless this is that process. Returns whether it is.
 fn is_in_own_process() -> bool {
@@ -213,6 +214,19 @@ impl SecureRandom for Counted {
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
+impl Log {
+    fn install() -> Log {
+        let log = Log::default();
+        let writer = log.clone();
+        tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).init();
+        log
+    }
+
+    fn text(&self) -> String {
+        text(&self.0.lock().expect("no writer panics"))
+    }
+}
+
 impl std::io::Write for Log {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().write(bytes)
@@ -232,9 +246,7 @@ async fn nodes_use_the_installed_provider_and_log_their_life_at_level_info() {
     assert!(CryptoProvider::get_default().is_none(), "the library installs none");
     let random = &*Box::leak(Box::new(Counted(ring.secure_random, AtomicU64::new(0))));
     CryptoProvider { secure_random: random, ..(*ring).clone() }.install_default().unwrap();
-    let log = Log::default();
-    let writer = log.clone();
-    tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).init();
+    let log = Log::install();
 
     let (files, mut nodes) = (Nodes::prepare(""), Vec::new());
     for node in 1..=2 {
@@ -248,7 +260,7 @@ async fn nodes_use_the_installed_provider_and_log_their_life_at_level_info() {
         node.shutdown().await.unwrap();
     }
     assert!(random.1.load(SeqCst) > 0);
-    let log = text(&log.0.lock().unwrap());
+    let log = log.text();
     for said in [
         "has started",
         "has formed",
@@ -261,5 +273,34 @@ async fn nodes_use_the_installed_provider_and_log_their_life_at_level_info() {
             log.lines().any(|line| line.contains(" INFO node{id=") && line.contains(said)),
             "{said}: {log}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_that_do_not_apply_are_logged() {
+    if !is_in_own_process() {
+        return;
+    }
+    let log = Log::install();
+    let files = Nodes::prepare("  partitioning: {replication_factor: 1, virtual_nodes: 64, weight: 1}\n");
+    files.configure(1, &[]);
+    let node = RaftNode::from_file(files.config(1), KeyValue::default()).await.unwrap();
+    node.wait_ready().await.unwrap();
+    let manager = PartitionManager::open(node.client().clone(), PartitionSettings::default()).await.unwrap();
+    until("the registration", || manager.ring().unwrap().nodes().next().map(drop));
+    node.shutdown().await.unwrap();
+    assert!(!log.text().contains("WARN"), "{}", log.text());
+
+    let changed = fs::read_to_string(files.config(1)).unwrap().replace("64, weight: 1", "32, weight: 2");
+    fs::write(files.config(1), changed).unwrap();
+    let _restarted = RaftNode::from_file(files.config(1), KeyValue::default()).await.unwrap();
+    let addresses = [1, 2].map(|id| (id, free_address().to_string())).into();
+    let _alone = RaftNode::new(RaftConfig { node_id: 1, addresses, ..RaftConfig::default() }).await.unwrap();
+    for warning in [
+        "`addresses` has the nodes [2], but `peers` is empty",
+        "`partitioning.virtual_nodes: 32` applies only to a new cluster; this one keeps 64",
+        "the weight is 2, but this node keeps the 1",
+    ] {
+        until(warning, || log.text().contains(warning).then_some(()));
     }
 }

@@ -353,3 +353,18 @@ fn prometheus_reads_a_node_and_answers_all_queries_of_the_dashboard() {
         }
     }
 }
+
+#[test]
+fn authority_without_files_causes_a_warning() {
+    let mut service = Service::new("");
+    let log = service.folder.path().join("log");
+    let mut command = Command::new(PROGRAM);
+    command
+        .args(["run", "--config", &service.config(), "--authority"])
+        .arg(service.folder.path().join("none"));
+    command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap());
+    service.processes.push(command.spawn().unwrap());
+    until("the warning", || {
+        std::fs::read_to_string(&log).unwrap().contains("signs no joining node").then_some(())
+    });
+}
