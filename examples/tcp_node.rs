@@ -210,7 +210,8 @@ fn carry_out(inbox: &Inbox, line: &str) -> Fallible<String> {
         }
         ["sleep", millis] => propose(Typed::<Sleeper>::command(&millis.parse()?)),
         ["create", topic] => {
-            let (recovery, retention) = (Recovery::default(), Retention::default());
+            let recovery = Recovery::default();
+            let retention = Retention::default();
             let spec = TopicSpec { name: topic.to_owned(), replicas: 3, min_in_sync: 2, recovery, retention };
             Request::create_topic(&metadata(inbox)?, spec, 1)?
         }
@@ -232,7 +233,8 @@ fn carry_out(inbox: &Inbox, line: &str) -> Fallible<String> {
 
 /// Reads the values of all committed records. An answer may have only the first of them.
 fn consume(inbox: &Inbox, topic: &str) -> Fallible<String> {
-    let (mut values, mut from) = (Vec::new(), Offset::new(0));
+    let mut values = Vec::new();
+    let mut from = Offset::new(0);
     loop {
         let consume = Consume { from, bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
         let answer = ask_partition(inbox, topic, PartitionRequest::Consume(consume))?;

@@ -390,6 +390,7 @@ fn only_the_translating_module_knows_a_carrier() {
         if is_in(path, "src/storage") {
             continue;
         }
+        // The interface takes released inputs from drivers, and shows them to observers.
         let is_part =
             is_in(path, "src/node") && !is_in(path, "src/node/api") && !is_in(path, "src/node/interface");
         for (number, line) in code(text) {
@@ -415,16 +416,18 @@ fn preamble<'a>(lines: &'a [&'a str], index: usize) -> impl Iterator<Item = &'a 
 /// Returns the methods of the sans-IO interface that a custom driver cannot use, each with whether it only reads.
 fn private_doors() -> BTreeMap<String, bool> {
     let types = [" Node<", " NodeMachine<", " NodeInput ", " NodeJob ", " StoreTask ", " Input "];
-    let (mut doors, mut documented) = (BTreeMap::new(), BTreeSet::new());
+    let mut doors = BTreeMap::new();
+    let mut documented = BTreeSet::new();
     for (_, text) in all_sources().iter().filter(|(path, _)| part_of(path).as_deref() == Some("node")) {
-        let (lines, mut is_interface) = (Vec::from_iter(text.lines()), false);
+        let lines = Vec::from_iter(text.lines());
+        let mut is_interface = false;
         for (index, line) in lines.iter().enumerate() {
             if line.starts_with("impl") {
                 let is_for_tests = preamble(&lines, index).any(|line| line == "#[cfg(test)]");
                 is_interface = !is_for_tests && types.iter().any(|name| line.contains(name));
             }
             let method = line.strip_prefix("    pub fn ").or_else(|| line.strip_prefix("    pub(crate) fn "));
-            let Some(method) = method.filter(|_| is_interface) else { continue };
+            let (Some(method), true) = (method, is_interface) else { continue };
             let name = method.split(['(', '<']).next().unwrap_or_default().to_owned();
             if line.contains("pub(crate)") || preamble(&lines, index).any(|line| line == "#[doc(hidden)]") {
                 doors.insert(name, method.contains("(&self"));

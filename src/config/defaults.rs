@@ -51,8 +51,12 @@ impl NodeFile {
         let bind = self.settings.bind_address;
         // All nodes may list all nodes.
         self.settings.peers = peers.into_iter().filter(|peer| !own_address::is_own(peer, bind)).collect();
-        let members = self.remembered_members().filter(|_| self.runnable.data_dir.exists());
-        let members = Vec::from_iter(members.filter_map(|member| member.as_str().parse().ok()));
+        let mut members = Vec::new();
+        if self.runnable.data_dir.exists() {
+            members.extend(
+                self.remembered_members().filter_map(|member| member.as_str().parse::<SocketAddr>().ok()),
+            );
+        }
         let derived = own_address::derive(bind, &self.settings.peers, &members);
         if let Ok(address) = derived {
             self.runnable.advertise_address = name_of(address);

@@ -55,7 +55,8 @@ impl<T: Operation> Threads<T> {
             drop(thread);
             let _ = gone.await;
         }
-        let (executor, pool) = (self.executor.take(), self.pool.take());
+        let executor = self.executor.take();
+        let pool = self.pool.take();
         let stopped = async {
             if let Some(executor) = executor {
                 executor.stop().await;

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn address_is_unambiguous_and_usable_by_every_peer() {
-        let (one, two) = ("127.0.0.1 10.0.0.5 fe80::1", "127.0.0.1 10.0.0.5 172.17.0.1");
+        let one = "127.0.0.1 10.0.0.5 fe80::1";
+        let two = "127.0.0.1 10.0.0.5 172.17.0.1";
         for (routes, interfaces, chosen) in [
             (&["10.0.0.5", "10.0.0.5"][..], two, Some("10.0.0.5")),
             (&["10.0.0.5", "?"], two, Some("10.0.0.5")),

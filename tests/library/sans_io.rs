@@ -63,7 +63,8 @@ impl Driven {
     /// Runs until there is a reply, for at most this long.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a node alone needs no other output")]
     fn run(&mut self, time: Duration) -> Option<Reply> {
-        let (until, mut inputs) = (self.now + time, VecDeque::new());
+        let until = self.now + time;
+        let mut inputs = VecDeque::new();
         let mut found = None;
         loop {
             while let Some(output) = self.node.poll() {
@@ -96,7 +97,8 @@ impl Driven {
 
     /// Creates a topic with three batches of one record.
     fn fill_topic(&mut self) -> (PartitionId, LeaderEpoch) {
-        let (recovery, retention) = (Recovery::default(), Retention::default());
+        let recovery = Recovery::default();
+        let retention = Retention::default();
         let spec = TopicSpec { name: "orders".to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
         let (_, metadata) = self.ask(Request::Metadata).metadata().expect("a leader");
         self.ask(Request::create_topic(&metadata, spec, 1).expect("an active node"));
@@ -129,7 +131,8 @@ fn topic_is_trimmed_backed_up_and_restored() {
         "{trimmed:?}"
     );
 
-    let (mut bytes, nodes) = (Vec::new(), Nodes::new(vec![address()]));
+    let mut bytes = Vec::new();
+    let nodes = Nodes::new(vec![address()]);
     back_up_cluster(owner().cluster, nodes, OnGap::Fail, &mut bytes, |_, request, _| Ok(driven.ask(request)))
         .unwrap();
     let mut restored = MemoryStorage::default();

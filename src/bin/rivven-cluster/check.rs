@@ -110,7 +110,9 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
         |data| check_data(file, &data),
     );
     findings.push((format!("data_dir {}", runnable.data_dir.display()), data));
-    if let Some(credentials) = credentials.as_ref().filter(|_| Authority::exists(authority)) {
+    if let Some(credentials) = &credentials
+        && Authority::exists(authority)
+    {
         let issued = Authority::read(authority).and_then(|it| it.issue(credentials.identity().clone()));
         let signs =
             issued.and_then(|it| it.trusted_by(credentials)).map(|_| "it can sign joining nodes".to_owned());

@@ -280,7 +280,8 @@ impl Unattended {
 
     /// Warns of the flags that differ from the file of a node that is set up already.
     fn warn_of_ignored_flags(&self, file: &NodeFile, address: &PeerName) {
-        let (path, settings) = (file.path.display(), &file.settings);
+        let path = file.path.display();
+        let settings = &file.settings;
         let stored = &file.runnable.advertise_address;
         if stored != address {
             tracing::warn!(

@@ -331,7 +331,8 @@ impl ClusterState {
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
         let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
         let (policy, descent) = (self.policy.clone(), self.descent.clone());
-        let (coexistence, virtual_nodes) = (self.coexistence.clone(), self.virtual_nodes);
+        let coexistence = self.coexistence.clone();
+        let virtual_nodes = self.virtual_nodes;
         move |state| {
             let metadata = metadata.into_writable();
             let optional = (&enrollment, id, &policy, descent.as_ref());

@@ -39,7 +39,8 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             StoreOperation::Read { id, read } => self.disk.read(id, read),
             StoreOperation::Save(snapshot) => self.disk.save(snapshot),
             StoreOperation::Upkeep(task) => {
-                let (node, result) = (self.node, self.disk.upkeep(task));
+                let node = self.node;
+                let result = self.disk.upkeep(task);
                 self.jobs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
             }
             StoreOperation::CheckRoom if self.disk.regains_room() => {
@@ -61,7 +62,9 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
-        let (ready, jobs, completed) = (&mut self.ready, &mut self.jobs, self.disk.completed());
+        let ready = &mut self.ready;
+        let jobs = &mut self.jobs;
+        let completed = self.disk.completed();
         async move {
             if let Some(input) = ready.pop_front() {
                 return input;
@@ -76,7 +79,8 @@ impl<D: Disk> Workers for DiskWorkers<D> {
 
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         // The only job after the last task drops the state machine.
-        let (last_job, closed) = (self.jobs.pop(), self.disk.close());
+        let last_job = self.jobs.pop();
+        let closed = self.disk.close();
         let released = async move {
             if let Some(job) = last_job {
                 let _ = timeout(STOP_TIMEOUT, job).await;

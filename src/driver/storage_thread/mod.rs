@@ -190,7 +190,12 @@ impl<T: Operation> Shared<T> {
         let is_alone = state.queue.len() == 1
             && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::LoneWrite);
         let was_tidy = state.store.as_ref().is_some_and(|store| store.tidies_at.is_none());
-        let result = Some(state).filter(|_| is_alone).and_then(|state| self.step(state));
+        let result = if is_alone {
+            self.step(state)
+        } else {
+            drop(state);
+            None
+        };
         let state = self.state();
         // After a pause, the storage thread sleeps without a timeout, and has to schedule its maintenance.
         let has_maintenance = was_tidy && state.store.as_ref().is_some_and(|store| store.tidies_at.is_some());
@@ -204,7 +209,8 @@ impl<T: Operation> Shared<T> {
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
     fn step(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T::Output> {
-        let (mut store, operation) = (state.store.take()?, state.queue.take());
+        let mut store = state.store.take()?;
+        let operation = state.queue.take();
         drop(state);
         let result = store.perform(operation);
         self.state().store = Some(store);

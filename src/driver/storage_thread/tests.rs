@@ -151,7 +151,8 @@ fn read_waits_for_all_earlier_writes_and_no_later_one() {
 
 #[test]
 fn store_is_closed_after_all_reads() {
-    let (mut queue, kinds) = (Queue::new(), [OperationKind::Read, OperationKind::Read, OperationKind::Last]);
+    let mut queue = Queue::new();
+    let kinds = [OperationKind::Read, OperationKind::Read, OperationKind::Last];
     for kind in kinds {
         queue.push(kind, ());
     }

@@ -42,6 +42,7 @@ impl NodeJob {
         self.run_erased(&mut continues)
     }
 
+    /// Encodes the result here, because observers need it as an [`Input`], and a large one would delay the node.
     fn run_erased(self, continues: &mut dyn FnMut() -> bool) -> NodeInput {
         let store = &self.receipt.origin.store;
         let input = self.receipt.during(|| match self.work {

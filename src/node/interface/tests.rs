@@ -488,7 +488,8 @@ impl StateMachine for Local {
 #[test]
 fn local_state_machine_is_called_once_for_each_command_wherever_its_job_runs() {
     let count = Rc::default();
-    let (options, machine) = (StartOptions::default(), Local(Rc::clone(&count)));
+    let options = StartOptions::default();
+    let machine = Local(Rc::clone(&count));
     let node = NodeMachine::start_local(
         &options,
         alone(),
@@ -563,7 +564,8 @@ fn work_without_a_result_is_reported_once_after_half_a_minute() {
 #[test]
 fn slow_work_is_no_violation() {
     let mut watchdog = Watchdog::new(id(1), BTreeSet::new());
-    let (running, _queued) = (watchdog.issue(WorkKind::Job), watchdog.issue(WorkKind::Job));
+    let running = watchdog.issue(WorkKind::Job);
+    let _queued = watchdog.issue(WorkKind::Job);
     running.during(|| {
         for _ in 0..10 {
             watchdog.note_reading();

@@ -88,7 +88,8 @@ impl Client {
                 .map(|()| file)
         });
         let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
-        let (file, report) = (written.await.map_err(io::Error::other)??, report??);
+        let file = written.await.map_err(io::Error::other)??;
+        let report = report??;
         spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
         Ok(report)
     }
@@ -155,7 +156,8 @@ impl Cluster for Client {
 impl Copier for Client {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> Pending<'_, io::Result<Stepped>> {
         // The set cancels its task when it is dropped.
-        let (client, mut task) = (self.clone(), JoinSet::new());
+        let client = self.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move { copy.into_step(&client, replicas).await });
         Box::pin(async move { task.join_next().await.expect("the set has a task").map_err(io::Error::other) })
     }

@@ -51,8 +51,8 @@ impl NodeBuilder {
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
         let sizes = |builder: &NodeBuilder| {
-            let (limits, replicas) =
-                (builder.config.limits, builder.config.partitioning.as_ref().map(|given| given.replicas));
+            let limits = builder.config.limits;
+            let replicas = builder.config.partitioning.as_ref().map(|given| given.replicas);
             let caches = replicas.map(|replicas| (replicas.tail_bytes, replicas.unwritten_bytes_max));
             (
                 limits.snapshot_bytes,

@@ -80,7 +80,8 @@ impl Comparison {
     }
 
     fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
-        let (id, mut found) = (node.status().node, Vec::new());
+        let id = node.status().node;
+        let mut found = Vec::new();
         let ring = node.cluster_state().virtual_nodes();
         if let Some(given) = self.virtual_nodes.filter(|given| *given != ring.unwrap_or(VIRTUAL_NODES)) {
             let kept = ring

@@ -149,10 +149,9 @@ impl RaftConfig {
         // Without an entry of its own, the node would advertise a loopback address on which it may not even listen.
         let wildcard =
             config.address.as_str().parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified());
-        let port =
-            wildcard.or(bind.filter(|_| !self.addresses.contains_key(&self.node_id))).map(|own| own.port());
+        let own = if self.addresses.contains_key(&self.node_id) { wildcard } else { bind };
         let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
-        if let Some(port) = port.filter(|port| *port != 0) {
+        if let Some(port) = own.map(|own| own.port()).filter(|port| *port != 0) {
             derive_address(&mut config, SocketAddr::new(bind.ip(), port))?;
         }
         let mut builder =

@@ -40,7 +40,8 @@ async fn rings(folder: &Path, address: &str, virtual_nodes: u32) -> Vec<u32> {
 #[tokio::test]
 async fn ring_keeps_the_size_with_which_its_cluster_was_founded() {
     for (first, later, expected) in [(1000, 128, [1000, 1000]), (128, 1000, [128, 16])] {
-        let (folder, address) = (tempfile::tempdir().unwrap(), free_address().to_string());
+        let folder = tempfile::tempdir().unwrap();
+        let address = free_address().to_string();
         let certs = folder.path().join("certs");
         fs::create_dir(&certs).unwrap();
         let authority = Authority::generate("demo").unwrap();

@@ -138,7 +138,7 @@ impl Attempts {
             self.lifetimes.insert(*session, self.requested);
             self.session = Some(*session);
         }
-        let Some(session) = self.session.filter(|_| result.is_ok()) else { return Ok(()) };
+        let (Some(session), Ok(_)) = (self.session, result) else { return Ok(()) };
         let until = machine.session(session).and_then(|numbers| numbers.time().until());
         let due = self.lifetimes.get(&session).map(|lifetime| self.answered + *lifetime / 10 * 9);
         match until.zip(due).filter(|(until, due)| until != due) {

@@ -249,7 +249,9 @@ fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
     may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
     let is_understood = all_understand(cx, to);
     if is_understood {
-        if let Some(virtual_nodes) = cx.virtual_nodes.filter(|_| to >= SIZED_RINGS) {
+        if let Some(virtual_nodes) = cx.virtual_nodes
+            && to >= SIZED_RINGS
+        {
             let entry = ControlEntry::SizeRing(virtual_nodes).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         }

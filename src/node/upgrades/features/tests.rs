@@ -161,7 +161,8 @@ fn assert_halts_before_put_of(length: usize) {
         at: Position { index: LogIndex::new(index), term: Term::new(2) },
         content: raft::Content::Command(command),
     });
-    let (previous, commit) = (raft::BIRTH, LogIndex::new(3));
+    let previous = raft::BIRTH;
+    let commit = LogIndex::new(3);
     hear(&mut node, 2, Body::Append { previous, entries: entries.collect(), commit });
     settle(&mut node);
     let outdated = Halt::Outdated(Outdated { level: FEATURE_LEVEL, understood: FEATURE_LEVEL_FIRST });

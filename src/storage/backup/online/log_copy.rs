@@ -110,8 +110,9 @@ impl LogCopy {
 
     async fn step(&mut self, replicas: &Reach<'_>) -> Result<Vec<What>, CopyError> {
         self.steps += 1;
-        let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.of.epoch)) else {
-            return self.align(replicas).await;
+        let left = match &self.left {
+            Some(left) if self.matches_in == Some(replicas.of.epoch) => left.clone(),
+            _ => return self.align(replicas).await,
         };
         if left.end == UNBOUNDED && replicas.offsets().await?.is_some() {
             return self.align(replicas).await;
@@ -222,8 +223,11 @@ impl Reach<'_> {
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
     async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
         let found = self.read_at(&self.of.leader, from, bytes).await?;
+        if !matches!(found, ReadOutcome::Damaged) {
+            return Ok(found);
+        }
         let mut failure = None;
-        for follower in self.of.followers.iter().filter(|_| matches!(found, ReadOutcome::Damaged)) {
+        for follower in &self.of.followers {
             match self.read_at(follower, from, bytes).await {
                 Ok(sound @ ReadOutcome::Batches(_)) => return Ok(sound),
                 Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}

@@ -78,7 +78,8 @@ pub(crate) async fn copy(
 ) -> Result<Report, OnlineBackupError> {
     let (includes, before) = client.metadata().await?;
     let export = state::Export::begin(client, includes).await?;
-    let (owner, last) = (Owner { cluster: client.name(), node: export.source.node }, export.source.last);
+    let owner = Owner { cluster: client.name(), node: export.source.node };
+    let last = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
     let mut output = Output { writer: Writer::begin(Vec::new(), format)?, sink };
     let copied = export.copy(&owner, &mut output).await;

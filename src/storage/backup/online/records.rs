@@ -136,7 +136,8 @@ impl RecordCopier<'_> {
             .filter(|node| Some(**node) != partition.leader)
             .filter_map(address)
             .collect();
-        let (epoch, bytes) = (partition.leader_epoch, self.read_bytes);
+        let epoch = partition.leader_epoch;
+        let bytes = self.read_bytes;
         let replicas = Replicas { partition: copy.partition, epoch, leader, followers, bytes };
         self.running.push(self.client.step(copy, replicas));
         Ok(())

@@ -331,8 +331,10 @@ impl NodeDisk {
     /// Undoes the decay of batches without the node.
     pub(super) fn restore_batches(&mut self, task: &Upkeep) -> UpkeepResult {
         self.catch_up();
-        let is_sound = !self.has_failed && !self.has_faults();
-        let restored = self.stored().filter(|_| is_sound).map(|disk| disk.store().upkeep(task));
+        if self.has_failed || self.has_faults() {
+            return UpkeepResult::Declined;
+        }
+        let restored = self.stored().map(|disk| disk.store().upkeep(task));
         restored.and_then(Result::ok).unwrap_or(UpkeepResult::Declined)
     }
 

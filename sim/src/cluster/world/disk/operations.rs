@@ -112,9 +112,10 @@ impl Storage for NodeDisk {
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         let result = self.change(|own| {
             let has_faults = own.has_faults();
-            own.stored()
-                .filter(|_| !has_faults)
-                .map_or(Ok(UpkeepResult::Declined), |disk| disk.store().upkeep(task))
+            match own.stored() {
+                Some(disk) if !has_faults => disk.store().upkeep(task),
+                _ => Ok(UpkeepResult::Declined),
+            }
         })?;
         self.upkeep = Some((task.clone(), result.clone()));
         Ok(result)

@@ -171,7 +171,8 @@ impl<A: Application> World<A> {
     pub(super) fn finish_later(&mut self, node: u64, input: impl Into<Arrival>) {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
-        let (at, process) = (self.now + self.draw_delay(node, is_snapshot), self.host(node).started);
+        let at = self.now + self.draw_delay(node, is_snapshot);
+        let process = self.host(node).started;
         self.queue.push(at, Event::Input { node, process, input });
     }
 

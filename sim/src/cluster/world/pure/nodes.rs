@@ -90,7 +90,10 @@ impl<A: Application> World<A> {
                 self.perform(node, duty, &mut undelivered);
             }
             let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
-            let Some(peer) = undelivered.pop().filter(|_| !is_lax) else { break };
+            if is_lax {
+                break;
+            }
+            let Some(peer) = undelivered.pop() else { break };
             undelivered.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
         }

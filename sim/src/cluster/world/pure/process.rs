@@ -136,7 +136,10 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
         let Program::Present(driven) = &mut self.program else { return 0 };
         let node = &mut driven.machine;
-        let Some(image) = node.image().filter(|_| self.job.is_none()) else { return 0 };
+        if self.job.is_some() {
+            return 0;
+        }
+        let Some(image) = node.image() else { return 0 };
         let Some(machine) = same_machine(node, app.machine_of(self.release)) else { return 0 };
         let written = encode_image(&image);
         node.replace_node(decode_image(&written).restore(machine));
