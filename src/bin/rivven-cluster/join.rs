@@ -295,11 +295,15 @@ impl Unattended {
                 "--metrics",
                 "metrics_address",
             ),
-            (self.learner && settings.votes, "--learner", "raft.learner"),
         ] {
             if is_ignored {
                 tracing::warn!("{flag} applies only while a node is set up; change {key} in {path}");
             }
+        }
+        if self.learner && settings.votes {
+            tracing::warn!(
+                "--learner applies only while a node is set up; use `rivven-cluster member demote`"
+            );
         }
     }
 }
