@@ -1,8 +1,8 @@
 //! Derives the address that a node advertises if it listens on a wildcard.
 //!
-//! It is the source address of this host's routes to the peers. If no peer has a name in DNS yet, as for the first of several
-//! containers, it is the only address of this host. A member keeps the address that its cluster knows for as long as its host has
-//! that, and never guesses another: its link may just be down. Nothing is sent to find any of these.
+//! It is the source address of this host's routes to the peers. If these do not decide, a member keeps the address that its
+//! cluster knows, and a new node takes the only address of its host, as the first of several containers must. A member whose
+//! known address is on a link that is down takes no other. Nothing is sent to find any of these.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -14,7 +14,9 @@ use crate::base::id::PeerName;
 pub(crate) enum NoOwnAddress {
     #[error("this host reaches its peers from different addresses ({})", list(.0))]
     SeveralRoutes(BTreeSet<IpAddr>),
-    #[error("the interface with the address {0}, which the cluster knows, is down")]
+    #[error(
+        "the interface with the address {0}, which the cluster knows, is down (start again when it is up)"
+    )]
     Down(IpAddr),
     #[error("this host has no route to its peers")]
     NoRoute,
@@ -104,17 +106,27 @@ impl Host {
         let usable =
             |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
         let own = usable(&self.interfaces);
-        if let Some(known) = only(&(&own & &self.members)) {
-            return Ok(known);
-        }
-        if let Some(known) = self.down.intersection(&self.members).next() {
-            return Err(NoOwnAddress::Down(*known));
+        let known = only(&(&own & &self.members));
+        if known.is_none()
+            && let Some(down) = self.down.intersection(&self.members).next()
+        {
+            return Err(NoOwnAddress::Down(*down));
         }
         let routes =
             Vec::from_iter(self.routes.iter().flatten().map(usable).filter(|sources| !sources.is_empty()));
-        if let Some(common) = routes.iter().cloned().reduce(|common, sources| &common & &sources) {
-            return only(&common)
-                .ok_or_else(|| NoOwnAddress::SeveralRoutes(routes.into_iter().flatten().collect()));
+        let common = routes.iter().cloned().reduce(|common, sources| &common & &sources);
+        // The routes come first, so that a restart corrects an address that was derived while the network came up.
+        if let Some(common) = &common
+            && known.is_none_or(|known| !common.contains(&known))
+            && let Some(routed) = only(common)
+        {
+            return Ok(routed);
+        }
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        if common.is_some() {
+            return Err(NoOwnAddress::SeveralRoutes(routes.into_iter().flatten().collect()));
         }
         if self.routes.iter().flatten().any(BTreeSet::is_empty) {
             Err(NoOwnAddress::NoRoute)
@@ -123,7 +135,9 @@ impl Host {
         } else if own.is_empty() {
             Err(NoOwnAddress::NoInterface)
         } else {
-            only(&own).ok_or(NoOwnAddress::SeveralInterfaces(own))
+            // The names of the peers may fail to resolve because the link to them is down.
+            let candidates = if self.routes.is_empty() { own.clone() } else { &own | &usable(&self.down) };
+            only(&candidates).filter(|ip| own.contains(ip)).ok_or(NoOwnAddress::SeveralInterfaces(candidates))
         }
     }
 }
@@ -142,13 +156,12 @@ mod tests {
         addresses.split_whitespace().map(|ip| ip.parse().unwrap()).collect()
     }
 
-    /// A route of `?` stands for a name that does not resolve.
+    /// A route of `?` stands for a name that does not resolve. The interfaces after a `/` are down.
     fn choose(routes: &[&str], interfaces: &str, members: &str) -> Option<String> {
         let routes = routes.iter().map(|sources| (*sources != "?").then(|| set(sources))).collect();
-        Host { routes, interfaces: set(interfaces), down: set("10.0.0.6"), members: set(members) }
-            .choose()
-            .ok()
-            .map(|ip| ip.to_string())
+        let (up, down) = interfaces.split_once('/').unwrap_or((interfaces, ""));
+        let host = Host { routes, interfaces: set(up), down: set(down), members: set(members) };
+        host.choose().ok().map(|ip| ip.to_string())
     }
 
     #[test]
@@ -166,6 +179,9 @@ mod tests {
             (&["127.0.0.1", "10.0.0.5"], two, Some("10.0.0.5")),
             (&["127.0.0.1", "?"], one, Some("10.0.0.5")),
             (&["?", "?"], two, None),
+            (&["?", "?"], "172.17.0.1 / 10.0.0.5", None),
+            (&["10.0.0.5", "?"], "10.0.0.5 / 172.17.0.1", Some("10.0.0.5")),
+            (&[], "10.0.0.5 / 172.17.0.1", Some("10.0.0.5")),
             (&["", ""], one, None),
             (&[], one, Some("10.0.0.5")),
             (&[], "127.0.0.1", None),
@@ -175,12 +191,16 @@ mod tests {
     }
 
     #[test]
-    fn member_keeps_the_address_that_its_cluster_knows() {
+    fn member_keeps_its_address_unless_the_routes_agree_on_another() {
         let members = "10.0.0.4 10.0.0.5";
-        for routes in [["?", "?"], ["172.17.0.1", "172.17.0.1"]] {
+        for routes in [["?", "?"], ["10.0.0.5", "172.17.0.1"]] {
             assert_eq!(choose(&routes, "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
-            assert_eq!(choose(&routes, "172.17.0.1", "10.0.0.4 10.0.0.6"), None, "its link is down");
         }
+        for routes in [["?", "?"], ["172.17.0.1", "172.17.0.1"]] {
+            assert_eq!(choose(&routes, "172.17.0.1 / 10.0.0.5", members), None, "its link is down");
+        }
+        let corrected = choose(&["10.0.0.5"], "10.0.0.5 172.17.0.1", "10.0.0.4 172.17.0.1");
+        assert_eq!(corrected.as_deref(), Some("10.0.0.5"));
         assert_eq!(choose(&["?", "?"], "172.17.0.1", members), None);
         assert_eq!(choose(&["10.0.0.9"], "10.0.0.9", members).as_deref(), Some("10.0.0.9"));
         assert_eq!(choose(&[], "10.0.0.9", "10.0.0.5").as_deref(), Some("10.0.0.9"));
