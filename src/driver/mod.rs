@@ -45,6 +45,8 @@ mod pool;
 pub mod recorder;
 mod runtime;
 mod storage_thread;
+#[cfg(feature = "quic-base")]
+pub(crate) mod thread_workers;
 mod threads;
 mod timer;
 mod transport;

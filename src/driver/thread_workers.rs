@@ -1,0 +1,51 @@
+//! The workers of a QUIC node in production.
+
+use tokio::sync::mpsc;
+
+use super::storage_thread::{Operation, OperationKind};
+use super::threads::Threads;
+use super::workers::Workers;
+use crate::node::{NodeInput, NodeJob, StoreTask};
+use crate::storage::Storage;
+
+/// One thread for the store, one for the state machine, and a pool for the other jobs.
+pub(crate) struct ThreadWorkers {
+    threads: Threads<StoreTask>,
+    outbox: mpsc::UnboundedSender<NodeInput>,
+    results: mpsc::UnboundedReceiver<NodeInput>,
+}
+
+impl Operation for StoreTask {
+    type Output = NodeInput;
+
+    fn run(self, storage: &mut dyn Storage) -> Option<NodeInput> {
+        Some(StoreTask::run(self, storage))
+    }
+}
+
+impl ThreadWorkers {
+    pub(crate) fn start(storage: Box<dyn Storage>) -> std::io::Result<ThreadWorkers> {
+        let (outbox, results) = mpsc::unbounded_channel();
+        Ok(ThreadWorkers { threads: Threads::start(storage, outbox.clone(), None)?, outbox, results })
+    }
+}
+
+impl Workers for ThreadWorkers {
+    fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
+        self.threads.on_store(kind, task);
+    }
+
+    fn start_job(&mut self, job: NodeJob) {
+        let outbox = self.outbox.clone();
+        self.threads
+            .run(job.uses_state_machine(), move |continues| drop(outbox.send(job.run_while(continues))));
+    }
+
+    async fn next_result(&mut self) -> NodeInput {
+        self.results.recv().await.expect("the workers have a sender")
+    }
+
+    async fn close(&mut self) {
+        self.threads.close().await;
+    }
+}
