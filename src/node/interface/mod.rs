@@ -6,6 +6,7 @@
 //! | `drain` | Its implementation |
 //! | `input`, `output`, `opaque`, `job`, `store_task` | Its inputs and outputs, and the opaque values in them |
 //! | `storage`, `memory` | The trait of the store that runs its tasks, and a store without a disk |
+//! | `erased_store` | Any store as a trait object |
 //! | `store_guard` | The rule that the first error of a store is final, and its saver of snapshots |
 //! | `receipt`, `watchdog` | Following tasks and jobs, and reporting the mistakes of a driver |
 //! | `tidying` | The schedule of the store's maintenance |
@@ -14,6 +15,7 @@
 //! | `offload` | The methods that move the calls of the state machine into jobs |
 
 mod drain;
+mod erased_store;
 pub(super) mod input;
 mod inspect;
 pub(super) mod job;

@@ -35,7 +35,7 @@ impl StoreGuard {
     }
 
     /// Takes the saver of the store at the first call. Returns whether there is one.
-    pub(crate) fn detach_saver(&self, storage: &mut (impl Storage + ?Sized)) -> bool {
+    pub(crate) fn detach_saver(&self, storage: &mut dyn Storage) -> bool {
         *self.has_saver.get_or_init(|| {
             self.with_saver(|saver| {
                 *saver = storage.detach_saver();
@@ -70,7 +70,7 @@ impl StoreGuard {
     }
 
     /// Waits for a save in progress, and closes the store.
-    pub(crate) fn finish(&self, storage: &mut (impl Storage + ?Sized)) {
+    pub(crate) fn finish(&self, storage: &mut dyn Storage) {
         drop(lock(&self.saver).take());
         if let Err(error) = self.perform(|| storage.finish()) {
             tracing::warn!("the store was not closed cleanly: {error}");

@@ -1,5 +1,6 @@
 //! The operations that a driver runs on its store.
 
+use super::erased_store::Borrowed;
 use super::input::NodeInput;
 use super::receipt::Receipt;
 use super::storage::{Storage, StorageError};
@@ -52,7 +53,11 @@ impl StoreTask {
     /// An error or a panic of the store becomes the result. After a panic, or an error in anything but a read or a snapshot, the
     /// node halts and later tasks leave the store alone.
     #[must_use]
-    pub fn run<S: Storage + ?Sized>(mut self, storage: &mut S) -> NodeInput {
+    pub fn run<S: Storage + ?Sized>(self, storage: &mut S) -> NodeInput {
+        self.run_erased(&mut Borrowed(storage))
+    }
+
+    fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
         let mut findings = self.receipt.findings;
         findings.is_out_of_order = !self.receipt.origin.begin_task(self.after, self.is_read());
         let guard = &self.receipt.origin.store;
@@ -79,9 +84,9 @@ impl StoreTask {
     }
 
     /// Calls the store. An error that is not final becomes the input.
-    fn perform<S: Storage + ?Sized>(
+    fn perform(
         &self,
-        storage: &mut S,
+        storage: &mut dyn Storage,
         has_saver: bool,
         is_tidy: &mut Option<bool>,
     ) -> Result<Option<Input>, StorageError> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::receipt::{Findings, Origin, Receipt, WorkKind};
 use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::base::sorted_map::SortedMap;
 use crate::node::Event;
 use crate::node::compat::ids::is_reserved;
 
@@ -14,7 +15,7 @@ use crate::node::compat::ids::is_reserved;
 const PATIENCE: u8 = 4;
 
 /// A duty, with its number in the guide.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Duty {
     DialedConnections,
     RequestIds,
@@ -49,10 +50,10 @@ pub(super) struct Watchdog {
     /// In the order of their numbers.
     outstanding: VecDeque<Outstanding>,
     unanswered_readings: u8,
-    pending_requests: BTreeSet<RequestId>,
+    pending_requests: SortedMap<RequestId, ()>,
     /// Addresses stay after a `HangUp`, because the driver may have queued their state before.
     dialed: BTreeSet<PeerName>,
-    violated: BTreeSet<Duty>,
+    violated: Vec<Duty>,
     reports: VecDeque<Event>,
 }
 
@@ -63,9 +64,9 @@ impl Watchdog {
             last_number: 0,
             outstanding: VecDeque::new(),
             unanswered_readings: 0,
-            pending_requests: BTreeSet::new(),
+            pending_requests: SortedMap::new(),
             dialed: peers,
-            violated: BTreeSet::new(),
+            violated: Vec::new(),
             reports: VecDeque::new(),
         }
     }
@@ -147,7 +148,7 @@ impl Watchdog {
     pub(super) fn note_request(&mut self, id: RequestId) {
         if is_reserved(id) {
             self.report(Duty::RequestIds, format!("the request ID {} is not below 2^63", id.value()));
-        } else if !self.pending_requests.insert(id) {
+        } else if self.pending_requests.insert(id, ()).is_some() {
             self.report(Duty::RequestIds, format!("two pending requests have the ID {}", id.value()));
         }
     }
@@ -157,7 +158,8 @@ impl Watchdog {
     }
 
     fn report(&mut self, duty: Duty, what: String) {
-        if self.violated.insert(duty) {
+        if !self.violated.contains(&duty) {
+            self.violated.push(duty);
             let duty = duty.number();
             let reason =
                 format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {what}");
