@@ -17,6 +17,8 @@ pub(crate) trait ObservedNode {
     fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand);
     fn handle_timeout(&mut self, now: Instant);
     fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput>;
+    #[cfg(feature = "quic-base")]
+    fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
     /// Ends the node, unless it has ended. Only `observe_stop` may follow.
     fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)>;
     fn log(&self, event: &Event, audit: &AuditLog);
@@ -80,6 +82,11 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
             observer.output(observed_at, output);
             demand.note_output(observed_at, output);
         })
+    }
+
+    #[cfg(feature = "quic-base")]
+    fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance {
+        self.parts().0.detach_maintenance()
     }
 
     fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)> {

@@ -2,6 +2,7 @@
 
 use tokio::sync::mpsc;
 
+use super::observed::ObservedNode;
 use super::storage_thread::{Operation, OperationKind};
 use super::threads::Threads;
 use super::workers::Workers;
@@ -24,9 +25,14 @@ impl Operation for StoreTask {
 }
 
 impl ThreadWorkers {
-    pub(crate) fn start(storage: Box<dyn Storage>) -> std::io::Result<ThreadWorkers> {
+    pub(crate) fn start(
+        storage: Box<dyn Storage>,
+        node: &mut dyn ObservedNode,
+    ) -> std::io::Result<ThreadWorkers> {
         let (outbox, results) = mpsc::unbounded_channel();
-        Ok(ThreadWorkers { threads: Threads::start(storage, outbox.clone(), None)?, outbox, results })
+        let maintenance = node.detach_maintenance();
+        let step = Box::new(move |storage: &mut dyn Storage| maintenance.step(storage));
+        Ok(ThreadWorkers { threads: Threads::start(storage, outbox.clone(), step)?, outbox, results })
     }
 }
 

@@ -21,7 +21,7 @@ impl<T: Operation> Threads<T> {
     pub(super) fn start(
         storage: Box<dyn Storage>,
         outbox: mpsc::UnboundedSender<T::Output>,
-        maintenance: Option<Maintenance>,
+        maintenance: Maintenance,
     ) -> std::io::Result<Threads<T>> {
         let pool = Some(Pool::start()?);
         Ok(Threads { store: Some(StorageThread::start(storage, outbox, maintenance)?), executor: None, pool })

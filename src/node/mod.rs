@@ -115,6 +115,7 @@ pub use self::interface::opaque::{OpaqueMessage, OpaqueReply, OpaqueRequest};
 pub use self::interface::output::NodeOutput;
 pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
 pub use self::interface::store_task::StoreTask;
+pub use self::interface::tidying::StoreMaintenance;
 #[cfg(feature = "driver-core")]
 pub(crate) use self::interface::{
     job::JobWork, store_guard::StoreGuard, store_task::StoreOperation, tidying::IDLE_TIME,

@@ -82,7 +82,7 @@ impl ThreadDisk {
             Arc::new(Shared { guard, is_failure_reported: AtomicBool::new(false), outbox: outbox.clone() });
         let own = Arc::clone(&shared);
         let tidy = move |storage: &mut dyn Storage| own.perform(|| storage.tidy()) == Ok(true);
-        let threads = Threads::start(storage, outbox, Some(Box::new(tidy)))?;
+        let threads = Threads::start(storage, outbox, Box::new(tidy))?;
         Ok(ThreadDisk { threads, shared, has_saver, results, room: None })
     }
 

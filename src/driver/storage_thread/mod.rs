@@ -44,7 +44,7 @@ pub(super) trait Operation: Send + 'static {
     fn run(self, storage: &mut dyn Storage) -> Option<Self::Output>;
 }
 
-/// A step of maintenance, for a store whose node does not schedule that. It returns whether more work remains.
+/// A step of maintenance. It returns whether more work remains.
 pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 
 /// Operations that wait for the storage thread.
@@ -113,7 +113,7 @@ impl<T: Operation> StorageThread<T> {
     pub(super) fn start(
         storage: Box<dyn Storage>,
         outbox: mpsc::UnboundedSender<T::Output>,
-        maintenance: Option<Maintenance>,
+        maintenance: Maintenance,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
         let shared = Arc::new(Shared::new(storage, outbox, maintenance));
         let ((alive, gone), own) = (oneshot::channel::<()>(), Arc::clone(&shared));
@@ -149,9 +149,9 @@ impl<T: Operation> Shared<T> {
     fn new(
         storage: Box<dyn Storage>,
         outbox: mpsc::UnboundedSender<T::Output>,
-        maintenance: Option<Maintenance>,
+        maintenance: Maintenance,
     ) -> Shared<T> {
-        let tidies_at = maintenance.as_ref().map(|_| Instant::now() + IDLE_TIME);
+        let tidies_at = Some(Instant::now() + IDLE_TIME);
         let store = Some(Store { storage, maintenance, tidies_at, slow_writes: 0 });
         let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
         Shared { state, has_changed: Condvar::new(), outbox }
@@ -230,7 +230,7 @@ impl<T: Operation> Shared<T> {
 
 struct Store {
     storage: Box<dyn Storage>,
-    maintenance: Option<Maintenance>,
+    maintenance: Maintenance,
     /// Time of its next step, unless an operation comes first.
     tidies_at: Option<Instant>,
     /// Number of consecutive writes that took longer than [`FAST_WRITE`].
@@ -241,7 +241,7 @@ impl Store {
     /// Performs an operation, or a step of maintenance if there is none.
     fn perform<T: Operation>(&mut self, operation: Option<(OperationKind, T)>) -> Option<T::Output> {
         let Some((kind, operation)) = operation else {
-            let has_more = self.maintenance.as_mut().is_some_and(|step| step(&mut *self.storage));
+            let has_more = (self.maintenance)(&mut *self.storage);
             self.tidies_at = has_more.then(|| Instant::now() + IDLE_TIME);
             return None;
         };
@@ -252,7 +252,7 @@ impl Store {
             self.slow_writes =
                 if ended - began > FAST_WRITE { self.slow_writes.saturating_add(1) } else { 0 };
         }
-        if self.tidies_at.is_some() || (self.maintenance.is_some() && kind != OperationKind::Read) {
+        if self.tidies_at.is_some() || kind != OperationKind::Read {
             self.tidies_at = Some(ended + IDLE_TIME);
         }
         result

@@ -162,8 +162,11 @@ fn store_is_closed_after_all_reads() {
 #[test]
 fn runtime_performs_a_write_only_if_no_other_operation_waits() {
     for (queued, left) in [(1, 0), (2, 2)] {
-        let shared =
-            Arc::new(Shared::new(Box::new(MemoryStorage::default()), mpsc::unbounded_channel().0, None));
+        let shared = Arc::new(Shared::new(
+            Box::new(MemoryStorage::default()),
+            mpsc::unbounded_channel().0,
+            Box::new(|_| false),
+        ));
         for _ in 0..queued {
             shared.state().queue.push(OperationKind::LoneWrite, ());
         }

@@ -18,7 +18,7 @@ use super::opaque::OpaqueMessage;
 use super::output::NodeOutput;
 use super::receipt::{Receipt, WorkKind};
 use super::store_task::{StoreOperation, StoreTask};
-use super::tidying::Tidying;
+use super::tidying::{StoreMaintenance, Tidying};
 use super::watchdog::Watchdog;
 use crate::base::id::PeerName;
 use crate::base::time::Instant;
@@ -102,6 +102,11 @@ impl Duties {
             self.note_local(now, input);
         }
         node.step(now, incoming);
+    }
+
+    pub(super) fn detach_maintenance(&mut self) -> StoreMaintenance {
+        self.tidying.is_detached = true;
+        StoreMaintenance(self.watchdog.origin())
     }
 
     pub(super) fn has_issued(&self, job: &NodeJob) -> bool {

@@ -7,6 +7,7 @@ use super::input::NodeInput;
 use super::job::NodeJob;
 use super::output::NodeOutput;
 use super::store_task::{StoreOperation, StoreTask};
+use super::tidying::StoreMaintenance;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
@@ -162,6 +163,14 @@ impl<S: StateMachine> NodeMachine<S> {
         node.detect_pauses();
         let duties = Duties::new(node.core());
         NodeMachine { node, duties }
+    }
+
+    /// Leaves the [maintenance](crate::node::Storage::tidy) of the store to the driver, so that the node returns no tasks for it.
+    ///
+    /// This is optional. If the thread of the store does the steps by itself, the node wakes up twice less after an isolated write.
+    #[must_use = "the store needs its maintenance"]
+    pub fn detach_maintenance(&mut self) -> StoreMaintenance {
+        self.duties.detach_maintenance()
     }
 
     /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.

@@ -335,6 +335,26 @@ fn store_is_tidied_only_while_it_is_idle_and_until_it_is_done() {
 }
 
 #[test]
+fn detached_maintenance_has_no_tasks_and_its_error_halts_the_node() {
+    let mut driven = Driven::<KeyValue>::leading();
+    let maintenance = driven.node.detach_maintenance();
+    driven.store.tidies = 0;
+    driven.store.untidy = 2;
+    driven.ask(1, Caller::Client, put());
+    driven.pass(SECOND);
+    assert_eq!(driven.store.tidies, 0);
+    assert!(maintenance.step(&mut driven.store));
+    assert!(!maintenance.step(&mut driven.store));
+
+    driven.store.fails_to_tidy = true;
+    assert!(!maintenance.step(&mut driven.store));
+    let writes = driven.store.writes;
+    driven.ask(2, Caller::Client, put());
+    assert!(matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]));
+    assert_eq!(driven.store.writes, writes);
+}
+
+#[test]
 fn failed_maintenance_halts_the_node_and_no_queued_task_uses_the_store() {
     let mut driven = Driven::<KeyValue>::leading();
     let tasks = driven.two_tasks();

@@ -4,17 +4,39 @@
 //! steps end when the store has nothing left to do, until its next change.
 
 use core::time::Duration;
+use std::sync::Arc;
 
+use super::receipt::Origin;
+use super::storage::Storage;
 use crate::base::time::Instant;
 
 /// Idle time after which a store does a step of maintenance.
 pub(crate) const IDLE_TIME: Duration = Duration::from_millis(20);
+
+/// The maintenance of a store, for a driver that [schedules it itself](crate::node::NodeMachine::detach_maintenance).
+#[derive(Debug)]
+pub struct StoreMaintenance(pub(super) Arc<Origin>);
+
+impl StoreMaintenance {
+    /// Time for which the store must have been idle before each step.
+    pub const IDLE_TIME: Duration = IDLE_TIME;
+
+    /// Does one step, between two tasks. Returns whether another one is needed.
+    ///
+    /// A step is also needed at the start, and after each task other than a [read](crate::node::StoreTask::is_read). After an error
+    /// or a panic, the next task halts the node.
+    pub fn step(&self, storage: &mut dyn Storage) -> bool {
+        self.0.store.perform(|| storage.tidy()) == Ok(true)
+    }
+}
 
 /// The schedule of [`Storage::tidy`](crate::node::Storage::tidy).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tidying {
     /// Whether the store has had nothing to do since its last change.
     is_tidy: bool,
+    /// Whether the driver has the schedule.
+    pub(super) is_detached: bool,
     /// Number of tasks without a result.
     running: usize,
     idle_since: Instant,
@@ -34,6 +56,6 @@ impl Tidying {
 
     /// Returns the time of the next step.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (!self.is_tidy && self.running == 0).then(|| self.idle_since + IDLE_TIME)
+        (!self.is_detached && !self.is_tidy && self.running == 0).then(|| self.idle_since + IDLE_TIME)
     }
 }

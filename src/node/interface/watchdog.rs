@@ -83,6 +83,10 @@ impl Watchdog {
         Receipt { origin: Arc::clone(&self.origin), number, kind, findings: Findings::default() }
     }
 
+    pub(super) fn origin(&self) -> Arc<Origin> {
+        Arc::clone(&self.origin)
+    }
+
     pub(super) fn has_issued(&self, receipt: &Receipt) -> bool {
         Arc::ptr_eq(&receipt.origin, &self.origin)
     }

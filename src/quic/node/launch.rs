@@ -17,6 +17,7 @@ use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use crate::base::id::{NodeId, PeerName};
 use crate::driver::event_loop::EventLoop;
+use crate::driver::observed::ObservedNode;
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::thread_workers::ThreadWorkers;
 use crate::driver::workers::Workers;
@@ -188,7 +189,7 @@ impl NodeSettings {
     pub(super) fn launch<St, W: Workers + Send + 'static>(
         self,
         parts: Parts<St, BoxedClock>,
-        start_workers: fn(St) -> io::Result<W>,
+        start_workers: fn(St, &mut dyn ObservedNode) -> io::Result<W>,
         spawn: Box<dyn FnOnce(DriverTask) -> DriverHandle + '_>,
         mut tether: OwnerLink,
         embedded: Box<dyn Embedded>,
@@ -226,12 +227,13 @@ impl NodeSettings {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;
         }
-        let workers =
-            start_workers(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let expiry = ExpiryGauge::new(renewal.clone(), clock.now());
-        let node = with_observers(Observers { recorder, expiry, watcher, of_owner: tether.observers.take() });
+        let mut node =
+            with_observers(Observers { recorder, expiry, watcher, of_owner: tether.observers.take() });
+        let workers = start_workers(storage, &mut *node)
+            .map_err(|error| system("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
         tracing::info!(address = %config.address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");

@@ -212,7 +212,7 @@ impl RaftNode {
             let node = settings.config.id;
             settings.launch(
                 parts.erase(|disk| DiskWorkers::new(disk, node)),
-                Ok,
+                |workers, _| Ok(workers),
                 Box::new(spawn),
                 tether,
                 embedded,

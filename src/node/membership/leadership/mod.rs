@@ -219,7 +219,9 @@ impl Probation {
 impl Part for Leadership {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let members = cx.membership().filter(|members| members.contains(cx.config.id))?;
-        members.members().nth(1).map(|_| self.reviews_at)
+        // Counting the voters is much cheaper than merging all members, and this runs after each step.
+        let has_others = members.voters().len() > 1 || members.members().nth(1).is_some();
+        has_others.then_some(self.reviews_at)
     }
 
     /// Does nothing: the review needs the measurements of other parts, so the node calls it after all parts have run.
