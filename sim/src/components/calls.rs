@@ -100,6 +100,8 @@ struct Pending {
     silent_at: Option<Instant>,
     /// Numbers of the attempts that were silent. A success of theirs still counts.
     silent: Vec<u64>,
+    /// Time by which another attempt must follow a silent one.
+    repeats_by: Option<Instant>,
     /// Destination of the last attempt.
     sent_to: Option<PeerName>,
     /// Time of the last outcome that calls for a pause.
@@ -164,6 +166,7 @@ impl World {
                 awaited: None,
                 silent_at: None,
                 silent: Vec::new(),
+                repeats_by: None,
                 sent_to: None,
                 paused_at: None,
                 may_be_applied: false,
@@ -189,6 +192,7 @@ impl World {
             self.marks.add(Mark::Late, u64::from(pending.awaited != Some(attempt)));
             if is_final {
                 pending.silent.clear();
+                pending.repeats_by = None;
             }
             pending.awaited = None;
             pending.reply = outcome.clone().ok();
@@ -242,31 +246,31 @@ impl World {
 
     fn pass(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
-        let silent = self.note_silent_attempts();
+        let overdue = self.pending.iter().filter(|(_, it)| it.repeats_by.is_some_and(|by| by <= self.now));
+        let overdue = Vec::from_iter(overdue.map(|(id, _)| *id));
+        self.note_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
-        if let Some(id) = silent.iter().find(|id| self.pending.contains_key(id)) {
-            let retries = self.client.deadline().is_some_and(|deadline| deadline <= self.now + PAUSE_MAX);
-            assert!(retries, "request {id} stays at a silent node");
+        for id in overdue {
+            let is_repeated = self.pending.get(&id).is_none_or(|pending| pending.repeats_by.is_none());
+            assert!(is_repeated, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
         }
         assert!(self.pending.values().all(|it| self.now < it.until), "a request outlasts its deadline");
     }
 
-    /// Returns the requests whose attempts have become silent. These may have been applied.
-    fn note_silent_attempts(&mut self) -> Vec<u64> {
-        let mut ids = Vec::new();
-        for (id, pending) in self.pending.iter_mut() {
+    /// Finds the attempts that have become silent. These may have been applied.
+    fn note_silent_attempts(&mut self) {
+        for pending in self.pending.values_mut() {
             if pending.silent_at.is_some_and(|at| at <= self.now)
                 && let Some(attempt) = pending.awaited.take()
             {
                 pending.silent.push(attempt);
                 pending.may_be_applied = true;
                 pending.paused_at = Some(self.now);
-                ids.push(*id);
+                pending.repeats_by = Some(self.now + PAUSE_MAX);
             }
         }
-        ids
     }
 
     /// Returns how long the first attempt of a request may be silent, unless the request waits until its deadline.
@@ -301,6 +305,7 @@ impl World {
         assert_eq!(pending.awaited.replace(attempt), None, "request {id} has two attempts in flight");
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
         pending.sent_to = Some(to);
+        pending.repeats_by = None;
         assert_ne!(pending.paused_at, Some(self.now), "request {id} was repeated without a pause");
         assert!(
             pending.kind != Kind::Command || !pending.may_be_applied,
