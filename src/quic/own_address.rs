@@ -115,9 +115,10 @@ impl Host {
         let routes =
             Vec::from_iter(self.routes.iter().flatten().map(usable).filter(|sources| !sources.is_empty()));
         let common = routes.iter().cloned().reduce(|common, sources| &common & &sources);
-        // The routes come first, so that a restart corrects an address that was derived while the network came up.
+        // The routes to all peers come first, so that a restart corrects an address that was derived while the network came up.
+        let has_all_routes = routes.len() == self.routes.len();
         if let Some(common) = &common
-            && known.is_none_or(|known| !common.contains(&known))
+            && known.is_none_or(|known| has_all_routes && !common.contains(&known))
             && let Some(routed) = only(common)
         {
             return Ok(routed);
@@ -193,7 +194,7 @@ mod tests {
     #[test]
     fn member_keeps_its_address_unless_the_routes_agree_on_another() {
         let members = "10.0.0.4 10.0.0.5";
-        for routes in [["?", "?"], ["10.0.0.5", "172.17.0.1"]] {
+        for routes in [["?", "?"], ["10.0.0.5", "172.17.0.1"], ["?", "172.17.0.1"], ["", "172.17.0.1"]] {
             assert_eq!(choose(&routes, "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
         }
         for routes in [["?", "?"], ["172.17.0.1", "172.17.0.1"]] {

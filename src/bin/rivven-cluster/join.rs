@@ -302,7 +302,7 @@ impl Unattended {
         }
         if self.learner && settings.votes {
             tracing::warn!(
-                "--learner applies only while a node is set up; use `rivven-cluster member demote`"
+                "--learner applies only while a node is set up; if this node votes, use `rivven-cluster member demote`"
             );
         }
     }
