@@ -124,8 +124,9 @@ pub enum ClientOutput {
 /// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice.
 ///
 /// If a node is silent for 6 s, or during a renewal for a quarter of the session's lifetime, the client also tries another one,
-/// and takes the first answer. It does so for reads and for sessions. Any other request waits until its deadline, or until the
-/// transport reports a broken connection, because a late copy of it could undo a later change.
+/// and takes the first answer. That time doubles with each silent attempt. This applies to reads and to sessions. Any other
+/// request waits until its deadline, or until the transport reports a broken connection, because a late copy of it could undo a
+/// later change.
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,

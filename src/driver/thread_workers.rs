@@ -31,7 +31,13 @@ impl ThreadWorkers {
     ) -> std::io::Result<ThreadWorkers> {
         let (outbox, results) = mpsc::unbounded_channel();
         let maintenance = node.detach_maintenance();
-        let step = Box::new(move |storage: &mut dyn Storage| maintenance.step(storage));
+        let failures = outbox.clone();
+        let step = Box::new(move |storage: &mut dyn Storage| {
+            maintenance.step(storage).unwrap_or_else(|failure| {
+                let _ = failures.send(*failure);
+                false
+            })
+        });
         Ok(ThreadWorkers { threads: Threads::start(storage, outbox.clone(), step)?, outbox, results })
     }
 }

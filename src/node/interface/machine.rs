@@ -167,7 +167,7 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Leaves the [maintenance](crate::node::Storage::tidy) of the store to the driver, so that the node returns no tasks for it.
     ///
-    /// This is optional. If the thread of the store does the steps by itself, the node wakes up twice less after an isolated write.
+    /// This is optional. If the thread of the store does the steps by itself, that saves two wake-ups of the node after an isolated write.
     #[must_use = "the store needs its maintenance"]
     pub fn detach_maintenance(&mut self) -> StoreMaintenance {
         self.duties.detach_maintenance()

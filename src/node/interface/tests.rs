@@ -343,15 +343,15 @@ fn detached_maintenance_has_no_tasks_and_its_error_halts_the_node() {
     driven.ask(1, Caller::Client, put());
     driven.pass(SECOND);
     assert_eq!(driven.store.tidies, 0);
-    assert!(maintenance.step(&mut driven.store));
-    assert!(!maintenance.step(&mut driven.store));
+    assert!(maintenance.step(&mut driven.store).unwrap());
+    assert!(!maintenance.step(&mut driven.store).unwrap());
 
     driven.store.fails_to_tidy = true;
-    assert!(!maintenance.step(&mut driven.store));
-    let writes = driven.store.writes;
-    driven.ask(2, Caller::Client, put());
+    let failure = maintenance.step(&mut driven.store).unwrap_err();
+    driven.input(*failure);
     assert!(matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]));
-    assert_eq!(driven.store.writes, writes);
+    drop(driven.node.finish().run(&mut driven.store));
+    assert!(!driven.store.is_finished);
 }
 
 #[test]

@@ -6,9 +6,12 @@
 use core::time::Duration;
 use std::sync::Arc;
 
+use super::input::NodeInput;
 use super::receipt::Origin;
 use super::storage::Storage;
+use crate::base::id::WriteId;
 use crate::base::time::Instant;
+use crate::node::Input;
 
 /// Idle time after which a store does a step of maintenance.
 pub(crate) const IDLE_TIME: Duration = Duration::from_millis(20);
@@ -23,10 +26,15 @@ impl StoreMaintenance {
 
     /// Does one step, between two tasks. Returns whether another one is needed.
     ///
-    /// A step is also needed at the start, and after each task other than a [read](crate::node::StoreTask::is_read). After an error
-    /// or a panic, the next task halts the node.
-    pub fn step(&self, storage: &mut dyn Storage) -> bool {
-        self.0.store.perform(|| storage.tidy()) == Ok(true)
+    /// A step is also needed at the start, and after each task other than a [read](crate::node::StoreTask::is_read).
+    ///
+    /// # Errors
+    ///
+    /// If the store has failed, returns the input that halts the node.
+    pub fn step(&self, storage: &mut dyn Storage) -> Result<bool, Box<NodeInput>> {
+        self.0.store.perform(|| storage.tidy()).map_err(|error| {
+            Box::new(Input::WriteFailed { id: WriteId::default(), reason: error.to_string() }.into())
+        })
     }
 }
 
