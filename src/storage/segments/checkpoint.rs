@@ -45,7 +45,7 @@ pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Optio
     let (checksum, body) = bytes.split_first_chunk()?;
     let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
     let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
-    if !replay.summaries.add_up() {
+    if !replay.summaries.add_up() || !replay.index.adds_up() {
         return None;
     }
     replay.trim_summaries();

@@ -109,6 +109,17 @@ impl Index {
         self.live.range(..first).next().is_none() && self.logs.values().all(is_whole)
     }
 
+    /// Returns whether the live data of each segment is the sum of its stretches.
+    pub(super) fn adds_up(&self) -> bool {
+        let mut sums = SortedMap::<u64, Live>::new();
+        for (_, stretch) in self.all_stretches() {
+            let sum = sums.entry(stretch.segment).or_default();
+            sum.stretches += 1;
+            sum.bytes = sum.bytes.saturating_add(stretch.bytes);
+        }
+        sums == self.live
+    }
+
     pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.logs.keys().copied()
     }
@@ -355,6 +366,16 @@ mod tests {
     }
 
     #[test]
+    fn index_with_a_wrong_total_does_not_add_up() {
+        let changes: [fn(&mut Live); 2] = [|live| live.stretches -= 1, |live| live.bytes -= 1];
+        for change in changes {
+            let mut index = index();
+            change(index.live.get_mut(&1).unwrap());
+            assert!(!index.adds_up());
+        }
+    }
+
+    #[test]
     fn moved_or_deleted_batches_do_not_pin_a_segment() {
         let mut index = index();
         index.change(LOG, &What::Trim(Offset::new(485)));
@@ -362,6 +383,7 @@ mod tests {
         assert_eq!(stretches(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
         index.place(LOG, &batch(490, 3));
         assert!(!index.is_in_use(1));
+        assert!(index.adds_up());
         index.change(LOG, &What::Truncate(Offset::new(495)));
         assert_eq!((stretches(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
         index.change(LOG, &What::Remove);
