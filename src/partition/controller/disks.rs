@@ -75,7 +75,7 @@ pub(super) struct Disks {
     sources: SortedMap<PartitionId, (LogReport, Instant)>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), Copy>,
-    /// Pairs of a source and a target between which no copy starts, because the last one has failed.
+    /// Pairs of a source and a target between which no copy starts, because the last one has stalled.
     pauses: SortedMap<(NodeId, NodeId), Pause>,
 }
 

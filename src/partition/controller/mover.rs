@@ -96,8 +96,10 @@ impl Controller {
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             let cancel = cancellation(*id, metadata).or_else(|| exclusion(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
+            // Damage and a lack of room keep the copy from starting again for as long as they last.
             if let Some(source) = partition.leader
                 && !is_damaged
+                && !self.disks.would_fill(target)
             {
                 self.disks.pause(source, target, now + self.settings.plan_patience, metadata);
             }

@@ -141,6 +141,22 @@ fn copy_is_canceled_when_its_target_fills_up() {
 }
 
 #[test]
+fn canceled_copy_starts_again_as_soon_as_its_target_has_room() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    let target = (1..=4).find(|node| world.holds(*node) == 0).unwrap();
+    world.copies = false;
+    set_factor(&mut world, 4);
+    world.pass(SECOND * 5);
+    let capacity = core::mem::replace(&mut world.process(target).capacity, SIZE / 2);
+    world.pass(SECOND * 3);
+    assert_eq!(progress(&world), [MoveProgress::Blocked(MoveObstacle::NoRoom(id(target)))]);
+    world.process(target).capacity = capacity;
+    world.pass(SECOND * 15);
+    assert_eq!(starts(&world), 2);
+}
+
+#[test]
 fn failed_copy_starts_again_as_soon_as_its_target_has_restarted() {
     let mut world = in_racks("abcd");
     world.create("t", 1);
