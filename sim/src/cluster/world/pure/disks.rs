@@ -47,13 +47,23 @@ impl<A: Application> World<A> {
             None => {
                 let result = self.run_task(node, task);
                 let Some((task, done)) = self.host(node).disk.take_upkeep() else {
-                    return self.feed(node, result);
+                    return self.end_maintenance(node, result);
                 };
                 let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
                 self.queue
                     .push(at, Event::UpkeepDone { node, process, done: Box::new((task, done, result)) });
             }
         }
+    }
+
+    /// Passes on the result of a task that has taken no time.
+    fn end_maintenance(&mut self, node: u64, result: NodeInput) {
+        if !matches!(result.observed(), Some(Input::WriteFailed { .. })) {
+            return self.feed(node, result);
+        }
+        // A node that halts drops its replicas, so the checkers must see the end of this step first.
+        let process = self.host(node).started;
+        self.queue.push(self.now, Event::Input { node, process, input: result.into() });
     }
 
     /// Runs a job, unless it has the state machine, and delivers its result later.
