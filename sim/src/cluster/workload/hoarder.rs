@@ -6,7 +6,7 @@ use rivven_cluster::Client;
 use rivven_cluster::client::ClientError;
 use rivven_cluster::kv::own_command;
 use rivven_cluster::node::{Caller, Rejection};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
 use super::stage::{Actor, Phase};
@@ -43,7 +43,12 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let mut is_decided = false;
     for _ in 0..DELETIONS_MAX {
         is_decided |= discard(&actor, &client).await;
+        let resumes = Instant::now() + Duration::from_secs(1);
         actor.pause(1000, 1200).await;
+        // The end of the work cuts a pause short.
+        if actor.is_over() {
+            sleep_until(resumes).await;
+        }
         if !is_full(&actor, &client, command).await {
             return;
         }
