@@ -1,9 +1,8 @@
-//! The timers of the built-in application, which also check when they are called.
+//! The timers of the built-in application, which also check that they are not called early.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use rivven_cluster::session::TIMERS;
 use rivven_cluster::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +11,6 @@ const AT_ONCE: usize = 2;
 /// One delay in this many sets a crowd of alarms in the same millisecond, for which a leader appends bursts of timers.
 const CROWD_EVERY: u128 = 8;
 const CROWD: u64 = 20;
-/// Number of commands, each a second after the last, that may find the same alarm overdue.
-const OVERTAKEN_MAX: u64 = 3;
 
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -23,8 +20,6 @@ pub(crate) struct Alarms {
     rung: u64,
     /// Cluster time of the last alarm that was set or has rung.
     pub(crate) latest: Duration,
-    /// Number of commands that have found the first alarm overdue, and the time of the last one.
-    overtaken: (u64, Duration),
     has_rung_early: bool,
 }
 
@@ -43,7 +38,6 @@ impl Alarms {
         let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
         self.has_rung_early |= !is_due(self);
         self.latest = context.time;
-        self.overtaken.0 = 0;
         for _ in 0..AT_ONCE {
             if is_due(self) {
                 self.pending.pop_first();
@@ -52,23 +46,10 @@ impl Alarms {
         }
     }
 
-    /// Notes the time of a command.
-    pub(crate) fn note_command(&mut self, context: &Context) {
-        let (count, last) = self.overtaken;
-        let is_overdue =
-            context.feature_level >= TIMERS && self.next().is_some_and(|next| next < context.time);
-        if is_overdue && context.time >= last + Duration::from_secs(1) {
-            self.overtaken = (count + 1, context.time);
-        }
-    }
-
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.has_rung_early {
             return Err("a timer has fired before its deadline".to_owned());
         }
-        let overdue = self.next().filter(|_| self.overtaken.0 > OVERTAKEN_MAX);
-        overdue.map_or(Ok(()), |next| {
-            Err(format!("the timer for {next:?} has not fired by {:?}", self.overtaken.1))
-        })
+        Ok(())
     }
 }

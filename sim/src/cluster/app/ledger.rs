@@ -114,7 +114,7 @@ impl Query {
 }
 
 impl<const RELEASE: u16> Ledger<RELEASE> {
-    /// Checks that no money has appeared or vanished, that alarms ring in time, and that the cache follows the state.
+    /// Checks that no money has appeared or vanished, that no alarm rings early, and that the cache follows the state.
     ///
     /// # Errors
     ///
@@ -171,10 +171,6 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             "release {RELEASE} applies a command of version {}",
             context.version
         );
-        // A scribble on one node must leave no trace that the next one does not remove.
-        if !matches!(command, Command::Scribble(_)) {
-            self.alarms.note_command(context);
-        }
         match command {
             Command::Alarm(millis) => {
                 self.alarms.set(context, Duration::from_millis(millis));

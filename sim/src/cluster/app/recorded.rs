@@ -32,6 +32,8 @@ pub(crate) struct Condition {
     blocked_in: Option<&'static Location<'static>>,
     /// Whether it has restored a snapshot since the checkers last asked.
     has_restored: bool,
+    /// The deadline that it has last told its node.
+    deadline: Option<Duration>,
 }
 
 /// Returns the command at which a state machine fails during the fault `poison`.
@@ -201,6 +203,11 @@ impl<M> Recorded<M> {
         self.condition.set(condition);
     }
 
+    /// Returns the deadline that it has last told its node.
+    pub(crate) fn told_deadline(&self) -> Option<Duration> {
+        self.condition.get().deadline
+    }
+
     /// Returns the place of a call that the node's task has made, although it has an executor.
     pub(crate) fn blocked_in(&self) -> Option<&'static Location<'static>> {
         self.condition.get().blocked_in
@@ -328,7 +335,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn next_deadline(&self) -> Option<Duration> {
         self.note_call();
-        self.machine.next_deadline()
+        let deadline = self.machine.next_deadline();
+        self.update(|condition| condition.deadline = deadline);
+        deadline
     }
 
     fn deadline_reached(&mut self, context: &Context) {

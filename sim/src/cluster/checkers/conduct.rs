@@ -9,6 +9,7 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::{Checkers, Exemption, Rule};
+use crate::cluster::app::recorded::Recorded;
 
 impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
@@ -64,7 +65,7 @@ impl Checkers {
     }
 
     /// Checks the state of `node` at the end of a step, at this time of its own clock.
-    pub fn ends_step<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) {
+    pub fn ends_step<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>, local: Instant) {
         if self.clusters.is_elsewhere(node) {
             return;
         }

@@ -1,7 +1,7 @@
 //! (Ours) A slow or failing state machine costs its cluster as little as possible.
 //!
 //! A leader whose state machine is behind appends no further command, and no leader appends timers before it has applied
-//! the previous burst of them, or more than twice as many.
+//! the previous burst of them, or more than twice as many. Commands do not keep a timer out of the log.
 //! A node that cannot restore a snapshot does not take the next one at once.
 
 use core::time::Duration;
@@ -9,16 +9,20 @@ use core::time::Duration;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Event, Message, Node, Output};
 use rivven_cluster::raft::{self, Body, Entry, Position, Role};
-use rivven_cluster::session::{ClusterTime, command_in, is_timer, time_in};
+use rivven_cluster::session::{ClusterTime, TIMERS, command_in, is_timer, time_in};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::recorded::INJECTED;
+use crate::cluster::app::recorded::{INJECTED, Recorded};
 
 /// Shortest time between two attempts to restore a snapshot.
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);
+/// Number of commands that a leader may append while it knows that a timer is due. Each counts only if it is
+/// [`OVERTAKEN_EVERY`] later than the previous one, and that one is applied.
+const OVERTAKEN_MAX: u64 = 3;
+const OVERTAKEN_EVERY: Duration = Duration::from_secs(1);
 
 /// Remembers the last step of each node.
 #[derive(Default)]
@@ -38,6 +42,9 @@ struct Process {
     burst: Option<Burst>,
     /// The burst before them, if they were written in this step.
     previous_burst: Option<Burst>,
+    /// The last command that the node has written in this step, with its cluster time.
+    written: Option<(LogIndex, Duration)>,
+    overdue: Option<Overdue>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
     failed_at: Option<Instant>,
@@ -49,6 +56,14 @@ struct Burst {
     last: Position,
     time: Option<ClusterTime>,
     entries: u64,
+}
+
+/// A timer that is due, and the commands that its leader has appended instead.
+#[derive(Clone, Copy)]
+struct Overdue {
+    deadline: Duration,
+    commands: u64,
+    last: (LogIndex, Duration),
 }
 
 impl Machines {
@@ -71,16 +86,11 @@ impl Machines {
         } = output
         {
             let is_new = |entry: &&Entry| process.last.is_some_and(|last| entry.at.index > last);
-            let is_command = |entry: &&Entry| {
-                entry
-                    .command()
-                    .and_then(|content| command_in(content))
-                    .is_some_and(|(_, command)| !command.is_empty())
-            };
-            process.appended = entries.iter().filter(is_new).find(is_command).map(|entry| entry.at.index);
+            process.appended =
+                entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
-            for entry in batch.entries.iter().filter(|entry| entry.command().is_some_and(|it| is_timer(it))) {
-                process.note_timer(entry);
+            for entry in &batch.entries {
+                process.note_written(entry);
             }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
             process.has_failed_to_restore |= reason.contains(INJECTED);
@@ -88,7 +98,12 @@ impl Machines {
     }
 
     /// Checks the step that `node` has completed at this time of its own clock.
-    pub fn ended<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) -> Verdict {
+    pub fn ended<M: StateMachine>(
+        &mut self,
+        node: u64,
+        machine: &Node<Recorded<M>>,
+        local: Instant,
+    ) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         process.last =
             machine.indexes().filter(|_| machine.commands_waiting() == 0).map(|indexes| indexes.last);
@@ -101,6 +116,7 @@ impl Machines {
             );
         }
         process.judge_timers(node, machine)?;
+        process.judge_overdue(node, machine)?;
         let Some(index) = process.appended.take().filter(|_| machine.pending_task().is_some()) else {
             return Ok(());
         };
@@ -115,9 +131,47 @@ impl Machines {
     }
 }
 
+fn is_command(entry: &Entry) -> bool {
+    entry.command().and_then(|content| command_in(content)).is_some_and(|(_, command)| !command.is_empty())
+}
+
 impl Process {
-    fn note_timer(&mut self, entry: &Entry) {
-        let (last, time) = (entry.at, entry.command().and_then(|content| time_in(content)));
+    fn note_written(&mut self, entry: &Entry) {
+        let Some(content) = entry.command() else { return };
+        if is_timer(content) {
+            self.overdue = None;
+            self.note_timer(entry.at, time_in(content));
+        } else if is_command(entry) {
+            self.written = time_in(content).map(|time| (entry.at.index, time.elapsed()));
+        }
+    }
+
+    /// Checks that a leader does not keep appending commands instead of a timer that it knows to be due.
+    fn judge_overdue<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) -> Verdict {
+        let written = self.written.take();
+        let fires_timers = machine.standing().is_some_and(|standing| standing.role == Role::Leader)
+            && machine.metadata().feature_level() >= TIMERS;
+        let deadline = if fires_timers { machine.state_machine().told_deadline() } else { None };
+        self.overdue.take_if(|overdue| Some(overdue.deadline) != deadline);
+        let (Some(deadline), Some((index, time)), Some(indexes)) = (deadline, written, machine.indexes())
+        else {
+            return Ok(());
+        };
+        if time <= deadline {
+            return Ok(());
+        }
+        let overdue = self.overdue.get_or_insert(Overdue { deadline, commands: 1, last: (index, time) });
+        if overdue.last.0 <= indexes.applied && overdue.last.1 + OVERTAKEN_EVERY <= time {
+            *overdue = Overdue { deadline, commands: overdue.commands + 1, last: (index, time) };
+        }
+        if overdue.commands > OVERTAKEN_MAX {
+            let what = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
+            return broken(Rule::Liveness, what);
+        }
+        Ok(())
+    }
+
+    fn note_timer(&mut self, last: Position, time: Option<ClusterTime>) {
         match self.burst.as_mut().filter(|burst| (burst.last.term, burst.time) == (last.term, time)) {
             Some(burst) => *burst = Burst { last, time, entries: burst.entries + 1 },
             None => self.previous_burst = self.burst.replace(Burst { last, time, entries: 1 }),
