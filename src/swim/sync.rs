@@ -124,10 +124,11 @@ impl Swim {
     /// Checks that a different hash in a datagram may start a comparison with its sender.
     ///
     /// Such datagrams make this member send requests. A sender that does not answer them must not block
-    /// comparisons with others.
+    /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
     fn may_ask_for_its_hash(&self, from: Target) -> bool {
         let is_it = |other: &Target| other.id == from.id;
-        let has_failed = self.syncing.failed.iter().any(|(until, with)| self.now < *until && is_it(with));
+        let has_failed = !self.table.live().is_empty()
+            && self.syncing.failed.iter().any(|(until, with)| self.now < *until && is_it(with));
         let is_under_way = self.syncing.under_way.iter().any(is_it);
         !has_failed && !is_under_way && self.syncing.under_way.len() + 1 < UNDER_WAY_MAX
     }

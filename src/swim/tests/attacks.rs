@@ -70,6 +70,15 @@ fn single_peer_cannot_starve_anti_entropy() {
 }
 
 #[test]
+fn lone_member_repeats_a_failed_comparison_with_an_unknown_sender() {
+    let mut swim = member(1);
+    let call = digest_call(&hears(&mut swim, 10, 2, &[])).unwrap();
+    swim.handle(at(20), Input::Unanswered { call });
+    pass(&mut swim, 3_000);
+    assert!(digest_call(&hears(&mut swim, 3_001, 2, &[])).is_some());
+}
+
+#[test]
 fn helper_probes_only_known_members_and_limits_each_requester() {
     let mut swim = member(40);
     let request = |target: u64, sequence: u32| {
