@@ -337,7 +337,7 @@ impl MemberTracker {
     pub(in crate::node) fn successor(&self, cx: &Context, wanted: Option<NodeId>) -> Option<NodeId> {
         let voters = cx.membership()?;
         match wanted {
-            Some(node) if cx.has_diverged(node) => None,
+            Some(node) if !may_take_over(cx, node) => None,
             Some(node) => {
                 (voters.voters().contains(&node) && self.working_members(cx).contains(&node)).then_some(node)
             }
@@ -366,7 +366,7 @@ impl MemberTracker {
                 && raft.membership().voters().contains(node)
                 && next.voters().contains(node)
                 && active.contains(node)
-                && !cx.has_diverged(*node)
+                && may_take_over(cx, *node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
@@ -615,6 +615,11 @@ pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Lis
 fn reply_handed_over(cx: &mut Context, id: RequestId) {
     let leader = cx.leader();
     cx.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
+}
+
+/// Checks that a voter has the right state, and would not have to step down with the commands that it has just accepted.
+fn may_take_over(cx: &Context, node: NodeId) -> bool {
+    !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node))
 }
 
 #[cfg(test)]

@@ -442,6 +442,17 @@ fn leadership_is_transferred_only_to_voters() {
 }
 
 #[test]
+fn leadership_is_not_transferred_to_a_voter_whose_removal_is_in_the_log() {
+    let mut node = leader_of_three();
+    pass(&mut node, Duration::from_millis(100), &[3]);
+    assert_eq!(rejection(&change(&mut node, vec![Step::Remove(id(3))])), None);
+    assert!(node.membership().unwrap().voters().contains(&id(3)));
+    let request = crate::node::Request::HandOver { to: Some(id(3)) };
+    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
+    assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
+}
+
+#[test]
 fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
