@@ -159,9 +159,9 @@ impl View {
             && self.sessions.get(&node).is_some_and(|session| session.is_active && session.epoch == epoch)
     }
 
-    /// Returns whether a node supports a feature level, which the cluster need not have yet.
-    pub(super) fn supports(&self, node: NodeId, level: u16) -> bool {
-        self.sessions.get(&node).is_some_and(|session| level <= session.features)
+    /// Returns whether this process of a node is known to support a feature level, which the cluster need not have yet.
+    pub(super) fn supports(&self, node: NodeId, epoch: NodeEpoch, level: u16) -> bool {
+        self.sessions.get(&node).is_some_and(|session| session.epoch == epoch && level <= session.features)
     }
 }
 

@@ -19,10 +19,16 @@ use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::log::BATCHES_PER_READ;
+use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
 /// Responses that are sent together, by follower.
 pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
+
+/// Returns whether the process that has sent a fetch accepts several responses to it. `level` is that of the cluster.
+fn takes_several(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {
+    level >= EXCHANGES || replica.view().supports(node, fetch.session, EXCHANGES)
+}
 
 fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
     Delivery { partition, fetched, records: Vec::new() }
@@ -77,7 +83,7 @@ impl Replicas {
         };
         let mut flight = WindowProgress::Ended;
         if takes_records {
-            let is_strict = !hosted.replica.view().supports(from, EXCHANGES);
+            let is_strict = !takes_several(self.level, &hosted.replica, from, &fetch);
             flight = self.windows.note_fetch(now, from, id, fetch, is_strict);
         }
         match fetched.answer {
@@ -98,7 +104,7 @@ impl Replicas {
                 let restarted = Fetch { at: hosted.replica.log().start, ..fetch };
                 if takes_records
                     && fetch.last_epoch.is_none()
-                    && hosted.replica.view().supports(from, EXCHANGES)
+                    && takes_several(self.level, &hosted.replica, from, &fetch)
                     && !self.windows.has_queued_copies(from, id, &restarted)
                 {
                     hosted.parked.insert(from, Parked::new(restarted));
@@ -216,8 +222,8 @@ impl Replicas {
         let fits = records.is_empty() || length(&records) + length(&read) <= piece;
         records.extend(read.into_iter().filter(|_| fits));
         let last = records.last().filter(|_| records[0].first == fetch.at)?;
-        let (has_more, is_strict) =
-            (last.end() < hosted.replica.log().end, !hosted.replica.view().supports(node, EXCHANGES));
+        let has_more = last.end() < hosted.replica.log().end;
+        let is_strict = !takes_several(self.level, &hosted.replica, node, &fetch);
         let is_short = length(&records) < piece / 2 && records.len() < BATCHES_PER_READ / 2;
         if has_more && is_strict && is_short && fits {
             hosted.parked.insert(node, Parked { gathered: records, ..Parked::new(fetch) });

@@ -163,3 +163,35 @@ fn overtaken_fetch_does_not_resend_records() {
     world.drain(id(1));
     assert_eq!(world.messages.pop_front(), None);
 }
+
+#[test]
+fn process_that_may_run_an_earlier_release_gets_one_response_to_a_fetch() {
+    let responses = |is_registered: bool| {
+        let mut world = World::new(1, Settings { answer_bytes: 64, ..Settings::default() });
+        world.crash(3);
+        for _ in 0..20 {
+            world.produce(1, 0, &["0123456789"]);
+            world.run();
+        }
+        world.features = exchange::EXCHANGES;
+        world.restart(3);
+        let partition = world.partition(0);
+        let known = world.metadata.node(id(3)).unwrap().epoch;
+        let session = NodeEpoch::new(known.value() + u64::from(!is_registered));
+        let leader_epoch = world.metadata.partition(partition).unwrap().leader_epoch;
+        let at = Offset::default();
+        let fetch = Fetch { session, leader_epoch, at, last_epoch: None, knows: (at, at) };
+        let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+        leader.handle_message(world.now, id(3), Message::Fetch(vec![(partition, fetch)]));
+        while world.drain(id(1)) {}
+        let with_records = |(_, to, message): &(NodeId, NodeId, Message)| match message {
+            Message::Fetched(deliveries) if *to == id(3) => {
+                deliveries.iter().filter(|delivery| !delivery.records.is_empty()).count()
+            }
+            Message::Fetched(_) | Message::Fetch(_) => 0,
+        };
+        world.messages.iter().map(with_records).sum::<usize>()
+    };
+    assert_eq!(responses(false), 1);
+    assert!(responses(true) > 1);
+}
