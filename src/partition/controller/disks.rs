@@ -75,7 +75,7 @@ pub(super) struct Disks {
     sources: SortedMap<PartitionId, (LogReport, Instant)>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), Copy>,
-    /// Pairs of a source and a target between which no copy starts, because the last one has stalled.
+    /// Pairs of a source and a target between which a copy has failed.
     pauses: SortedMap<(NodeId, NodeId), Pause>,
 }
 
@@ -84,6 +84,17 @@ struct Pause {
     until: Instant,
     /// Last change of the target's record. The next one, such as a restart, ends the pause.
     changed: Option<LogIndex>,
+    retry: Retry,
+}
+
+/// Whether copies start during a [`Pause`].
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+enum Retry {
+    /// The target was full, so they may as soon as it has room.
+    Allowed,
+    /// One has started. If the target fills up again, it reports room that it lacks, as under a quota.
+    Started,
+    Forbidden,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -219,7 +230,7 @@ impl Disks {
             Some(MoveObstacle::Damaged)
         } else if self.room(target).is_some_and(|room| room <= self.size(id)) {
             Some(MoveObstacle::NoRoom(target))
-        } else if self.pauses.contains_key(&(source, target)) {
+        } else if self.pauses.get(&(source, target)).is_some_and(|pause| pause.retry == Retry::Forbidden) {
             Some(MoveObstacle::CopyFailed(target))
         } else {
             None
@@ -235,8 +246,11 @@ impl Disks {
     }
 
     /// Notes that a copy is being proposed. The next query has it.
-    pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, target: NodeId) {
+    pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, source: NodeId, target: NodeId) {
         self.reserve(id, target);
+        if let Some(pause) = self.pauses.get_mut(&(source, target)) {
+            pause.retry = Retry::Started;
+        }
         self.copies.insert((id, target), Copy { log: LogReport::default(), advanced_at: now });
         if let Some(disk) = self.nodes.get_mut(&target) {
             disk.valid_from = now;
@@ -244,8 +258,12 @@ impl Disks {
     }
 
     /// Starts no copy from `source` to `target` before `until`, unless `target` restarts or is fenced meanwhile.
+    ///
+    /// A target that is full gets a second attempt.
     pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
-        self.pauses.insert((source, target), Pause { until, changed: last_change(target, metadata) });
+        let is_first = self.pauses.get(&(source, target)).is_none_or(|pause| pause.retry == Retry::Allowed);
+        let retry = if is_first && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
+        self.pauses.insert((source, target), Pause { until, changed: last_change(target, metadata), retry });
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.

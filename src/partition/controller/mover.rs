@@ -96,10 +96,8 @@ impl Controller {
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             let cancel = cancellation(*id, metadata).or_else(|| exclusion(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
-            // Damage and a lack of room keep the copy from starting again for as long as they last.
             if let Some(source) = partition.leader
                 && !is_damaged
-                && !self.disks.would_fill(target)
             {
                 self.disks.pause(source, target, now + self.settings.plan_patience, metadata);
             }
@@ -157,7 +155,7 @@ impl Controller {
         let is_skipped = |status: &Status| {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
-        let since = *self.moves.waits_since.get_or_insert(now);
+        let since = self.since.max(*self.moves.waits_since.get_or_insert(now));
         if left.values().all(is_skipped) || since + self.settings.plan_patience <= now {
             return self.moves.pass(now, plan);
         }
@@ -197,7 +195,7 @@ impl Controller {
             }
             admitted += 1;
             for node in added {
-                self.disks.begin_copy(now, id, *node);
+                self.disks.begin_copy(now, id, leader, *node);
             }
             true
         });

@@ -149,11 +149,48 @@ fn canceled_copy_starts_again_as_soon_as_its_target_has_room() {
     set_factor(&mut world, 4);
     world.pass(SECOND * 5);
     let capacity = core::mem::replace(&mut world.process(target).capacity, SIZE / 2);
-    world.pass(SECOND * 3);
+    world.pass(SECOND * 15);
     assert_eq!(progress(&world), [MoveProgress::Blocked(MoveObstacle::NoRoom(id(target)))]);
     world.process(target).capacity = capacity;
     world.pass(SECOND * 15);
     assert_eq!(starts(&world), 2);
+}
+
+#[test]
+fn node_that_every_copy_fills_gets_only_two_attempts() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    let target = (1..=4).find(|node| world.holds(*node) == 0).unwrap();
+    world.copies = false;
+    set_factor(&mut world, 4);
+    let capacity = world.process(target).capacity;
+    for _ in 0..50 {
+        let is_copying = world.holds(target) > 0;
+        world.process(target).capacity = if is_copying { 0 } else { capacity };
+        world.pass(SECOND);
+    }
+    assert_eq!(starts(&world), 2);
+    assert_eq!(progress(&world), [MoveProgress::Blocked(MoveObstacle::CopyFailed(id(target)))]);
+}
+
+#[test]
+fn pause_of_the_controller_does_not_use_up_the_patience_of_a_plan() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    let target = (1..=4).find(|node| world.holds(*node) == 0).unwrap();
+    world.process(target).capacity = SIZE / 2;
+    let (partition, record) = world.partitions().remove(0);
+    let to = vec![record.replicas[0], record.replicas[1], id(target)];
+    let changes = vec![Change { partition, from: record.replicas, to }];
+    world
+        .execute(Command::SubmitPlan { part: PlanPart::First { last: None }, changes, is_last: true })
+        .unwrap();
+    world.pass(SECOND * 10);
+    world.now = world.now + SECOND * 60;
+    world.pass(SECOND * 30);
+    assert!(world.metadata.plan().is_some());
+    world.pass(SECOND * 40);
+    assert!(world.metadata.plan().is_none());
 }
 
 #[test]
