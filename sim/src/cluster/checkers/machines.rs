@@ -21,7 +21,9 @@ use crate::cluster::app::recorded::{INJECTED, Recorded};
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 /// Number of commands that a leader may append while it knows that a timer is due. Each counts only if it is
 /// [`OVERTAKEN_EVERY`] later than the previous one, and that one is applied.
-const OVERTAKEN_MAX: u64 = 3;
+///
+/// A timer may wait for one earlier entry, and then for the commands that the leader holds, which it does for up to 3 s.
+const OVERTAKEN_MAX: u64 = 5;
 const OVERTAKEN_EVERY: Duration = Duration::from_secs(1);
 
 /// Remembers the last step of each node.
