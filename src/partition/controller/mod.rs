@@ -394,6 +394,11 @@ impl Controller {
         }
     }
 
+    /// Tells the mover how far the metadata lags behind the log, before a review.
+    pub(crate) fn note_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
+        self.moves.note_indexes(now, applied, commit);
+    }
+
     /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.
     ///
     /// `observation` supplies the Raft membership and the SWIM state of a node.

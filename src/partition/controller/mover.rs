@@ -91,7 +91,8 @@ impl Controller {
                 patience = patience.min(self.settings.beat_interval.saturating_mul(DAMAGE_BEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
-                self.disks.would_fill(*node) || self.since.max(*advanced_at) + patience <= now
+                self.disks.would_fill(*node)
+                    || self.since.max(*advanced_at) + patience <= self.moves.current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             let cancel = cancellation(*id, metadata).or_else(|| exclusion(*id, target, metadata));
@@ -156,7 +157,8 @@ impl Controller {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
         let since = self.since.max(*self.moves.waits_since.get_or_insert(now));
-        if left.values().all(is_skipped) || since + self.settings.plan_patience <= now {
+        let has_waited = since + self.settings.plan_patience <= self.moves.current_at(now);
+        if left.values().all(is_skipped) || has_waited {
             return self.moves.pass(now, plan);
         }
         None

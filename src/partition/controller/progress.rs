@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::goal::Goal;
 use super::search::SearchState;
-use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::id::{LogIndex, NodeId, PartitionEpoch, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -35,6 +35,8 @@ pub(super) struct Moves {
     pub(super) draft: Option<Draft>,
     /// An incomplete plan from elsewhere: its ID, its number of changes, and since when it has had that many.
     pub(super) foreign_plan: Option<(PlanId, usize, Instant)>,
+    /// How far the metadata lags behind the log, if it does.
+    lag: Option<Lag>,
     /// Time at which the mover runs next.
     pub(super) next_check: Instant,
     /// The plan to which the remaining fields refer, and whether it is being canceled.
@@ -49,6 +51,15 @@ pub(super) struct Moves {
     abandoned: BTreeSet<PartitionId>,
 }
 
+/// Committed entries that the controller's node has yet to apply.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Lag {
+    /// The metadata has all that was committed at this time.
+    current_at: Instant,
+    /// The next such time, and the commit index at it.
+    next: (Instant, LogIndex),
+}
+
 /// A plan of this controller that is not completely submitted.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Draft {
@@ -58,6 +69,21 @@ pub(super) struct Draft {
 }
 
 impl Moves {
+    /// Notes the indexes of the controller's node before a review.
+    pub(super) fn note_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
+        self.lag = match self.lag {
+            _ if commit <= applied => None,
+            Some(lag) if applied < lag.next.1 => Some(lag),
+            Some(Lag { next: (current_at, _), .. }) => Some(Lag { current_at, next: (now, commit) }),
+            None => Some(Lag { current_at: now, next: (now, commit) }),
+        };
+    }
+
+    /// Returns the latest time of which the metadata is known to have all changes. What seems stuck may have ended since.
+    pub(super) fn current_at(&self, now: Instant) -> Instant {
+        self.lag.map_or(now, |lag| lag.current_at)
+    }
+
     /// Forgets the repairs, because they were computed for other nodes or another plan.
     pub(super) fn discard_repairs(&mut self, now: Instant) {
         self.repairs.clear();

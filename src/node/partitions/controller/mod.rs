@@ -145,6 +145,11 @@ impl Part for Control {
             return;
         }
         controller.keep_waiting(cx.now, cx.applied);
+        controller.note_indexes(
+            cx.now,
+            cx.applied,
+            cx.indexes().map_or(cx.applied, |indexes| indexes.commit),
+        );
         controller.set_superseded(superseded(cx));
         controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();

@@ -194,6 +194,25 @@ fn pause_of_the_controller_does_not_use_up_the_patience_of_a_plan() {
 }
 
 #[test]
+fn copy_is_not_canceled_for_a_stall_while_the_metadata_lags() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    world.copies = false;
+    set_factor(&mut world, 4);
+    world.pass(SECOND * 5);
+    let index = LogIndex::new;
+    world.controller.note_indexes(world.now, index(1), index(2));
+    world.pass(SECOND * 70);
+    world.controller.note_indexes(world.now, index(2), index(3));
+    world.pass(SECOND * 2);
+    assert_eq!(additions(&world), 1);
+    // It still lags, but has all that was committed when the patience ended.
+    world.controller.note_indexes(world.now, index(3), index(4));
+    world.pass(SECOND * 2);
+    assert_eq!(additions(&world), 0);
+}
+
+#[test]
 fn failed_copy_starts_again_as_soon_as_its_target_has_restarted() {
     let mut world = in_racks("abcd");
     world.create("t", 1);
