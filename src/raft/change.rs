@@ -14,7 +14,7 @@
 use raft::{ProgressState, StateRole};
 
 use super::membership::{Change, ChangeError, Membership};
-use super::{Content, Decline, Entry, Output, Position, Raft};
+use super::{Content, Decline, Output, Position, Raft};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 
 /// Replication progress of a member, as the leader knows it.
@@ -184,12 +184,20 @@ impl Raft {
 
     /// Returns whether the log has an entry, not yet applied, that removes or suspends `member`.
     pub(crate) fn has_pending_removal(&self, member: NodeId) -> bool {
+        self.has_pending_change(|change| change.leavers().any(|node| node == member))
+    }
+
+    /// Returns whether the log has an entry, not yet applied, that removes, suspends or demotes `voter`.
+    pub(crate) fn is_losing_vote(&self, voter: NodeId) -> bool {
+        self.has_pending_change(|change| change.leavers().chain(change.demoted()).any(|node| node == voter))
+    }
+
+    fn has_pending_change(&self, matches: impl Fn(&Change) -> bool) -> bool {
         let (applied, last) = (self.indexes().applied.next(), self.indexes().last);
-        let removes = |entry: Entry| match entry.content {
-            Content::Change(change) => change.leavers().any(|node| node == member),
+        self.raw.store().changes(applied, last).any(|entry| match entry.content {
+            Content::Change(change) => matches(&change),
             Content::Command(_) => false,
-        };
-        self.raw.store().changes(applied, last).any(removes)
+        })
     }
 
     pub(super) fn id(&self) -> NodeId {

@@ -619,7 +619,7 @@ fn reply_handed_over(cx: &mut Context, id: RequestId) {
 
 /// Checks that a voter has the right state, and would not have to step down with the commands that it has just accepted.
 fn may_take_over(cx: &Context, node: NodeId) -> bool {
-    !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node))
+    !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.is_losing_vote(node))
 }
 
 #[cfg(test)]

@@ -442,14 +442,20 @@ fn leadership_is_transferred_only_to_voters() {
 }
 
 #[test]
-fn leadership_is_not_transferred_to_a_voter_whose_removal_is_in_the_log() {
-    let mut node = leader_of_three();
-    pass(&mut node, Duration::from_millis(100), &[3]);
-    assert_eq!(rejection(&change(&mut node, vec![Step::Remove(id(3))])), None);
-    assert!(node.membership().unwrap().voters().contains(&id(3)));
-    let request = crate::node::Request::HandOver { to: Some(id(3)) };
-    node.handle(node.core.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
-    assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
+fn leadership_is_not_transferred_to_a_voter_that_is_losing_its_vote() {
+    for step in [Step::Remove(id(3)), Step::Demote(id(3))] {
+        let mut node = leader_of_three();
+        pass(&mut node, Duration::from_millis(100), &[3]);
+        node.core.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+        settle(&mut node);
+        assert!(node.membership().unwrap().voters().contains(&id(3)));
+        let request = crate::node::Request::HandOver { to: Some(id(3)) };
+        node.handle(
+            node.core.cx.now,
+            Input::Request { id: RequestId::new(1), from: Caller::Operator, request },
+        );
+        assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
+    }
 }
 
 #[test]
