@@ -92,7 +92,8 @@ struct Pause {
 enum Retry {
     /// The target was full, so they may as soon as it has room.
     Allowed,
-    /// One has started. If the target fills up again, it reports room that it lacks, as under a quota.
+    /// One has started, and the pause is remembered until it ends. If the target fills up again, it reports room that
+    /// it lacks, as under a quota.
     Started,
     Forbidden,
 }
@@ -151,7 +152,9 @@ impl Disks {
             }
         }
         self.pauses.retain(|(_, target), pause| {
-            now < pause.until && pause.changed == last_change(*target, metadata)
+            let is_retrying =
+                || pause.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
+            (now < pause.until || is_retrying()) && pause.changed == last_change(*target, metadata)
         });
     }
 

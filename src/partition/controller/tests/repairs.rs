@@ -174,6 +174,26 @@ fn node_that_every_copy_fills_gets_only_two_attempts() {
 }
 
 #[test]
+fn second_attempt_counts_although_it_outlasts_the_pause() {
+    let mut world = in_racks("abcd");
+    world.create("t", 1);
+    let target = (1..=4).find(|node| world.holds(*node) == 0).unwrap();
+    world.copies = false;
+    set_factor(&mut world, 4);
+    let capacity = world.process(target).capacity;
+    for fills_after in [5, 62] {
+        world.pass(SECOND * fills_after);
+        assert_eq!(additions(&world), 1);
+        world.process(target).capacity = 0;
+        world.pass(SECOND * 3);
+        assert_eq!(additions(&world), 0);
+        world.process(target).capacity = capacity;
+    }
+    world.pass(SECOND * 30);
+    assert_eq!(starts(&world), 2);
+}
+
+#[test]
 fn pause_of_the_controller_does_not_use_up_the_patience_of_a_plan() {
     let mut world = in_racks("abcd");
     world.create("t", 1);
