@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   stage:
@@ -29,6 +29,10 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - if: matrix.stage == 'package'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.stage == 'browser'
+        uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: bash .ci/run ${{ matrix.stage }}
       - if: failure() && matrix.stage == 'fuzz'
         uses: actions/upload-artifact@v4

@@ -131,7 +131,6 @@ impl NodeFileError {
     }
 
     /// Returns the exit code for a server that ends with this error: see [`RaftNodeError::exit_code`].
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
     }

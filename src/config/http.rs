@@ -8,7 +8,6 @@
 //!
 //! The endpoint runs on its own thread, so that its clients never delay the node. Each connection serves one request.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
@@ -115,7 +114,7 @@ async fn answer(
     request: Request<Incoming>,
     node: &Handle,
     metrics: Option<&PrometheusHandle>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let probe = |checked: Result<(), String>| match checked {
         Ok(()) => (StatusCode::OK, TEXT, "OK\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n")),

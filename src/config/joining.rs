@@ -354,7 +354,7 @@ impl NodeFolder {
     }
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
-    async fn sign(&self, config: &JoinConfig) -> core::convert::Infallible {
+    async fn sign(&self, config: &JoinConfig) -> ! {
         let mut name = Caller::Operator.into();
         loop {
             sleep(SIGNING_INTERVAL).await;

@@ -388,7 +388,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
 /// Parses the YAML. Converts an error of the parser into one that names the key and the line.
 fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
     let mut path = None;
-    let file = serde_saphyr::with_deserializer_from_str(text, |deserializer| {
+    // Templates often quote numbers and booleans.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let file = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {
             path = Some(error.path().to_string());
             error.into_inner()

@@ -3,7 +3,6 @@
 //! No job waits for another one: the pool grows whenever all of its threads are busy. The node bounds the number of jobs.
 //! One thread stays, so that jobs still run, one at a time, while the process cannot start another.
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
@@ -30,9 +29,9 @@ struct Queue {
 pub(super) struct Pool {
     shared: Arc<(Mutex<Queue>, Condvar)>,
     /// Each thread has a clone.
-    alive: mpsc::Sender<Infallible>,
+    alive: mpsc::Sender<!>,
     /// Closes when the pool is dropped and all threads have ended.
-    gone: Option<mpsc::Receiver<Infallible>>,
+    gone: Option<mpsc::Receiver<!>>,
 }
 
 impl Pool {

@@ -5,11 +5,7 @@
     clippy::disallowed_types,
     reason = "the tests use real files and sockets"
 )]
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test fails on anything unexpected"
-)]
+#![expect(clippy::wildcard_enum_match_arm, reason = "a test fails on anything unexpected")]
 
 mod driver;
 mod manual;

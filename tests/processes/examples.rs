@@ -225,7 +225,7 @@ fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
     let directory = |node: u64| root.join(node.to_string()).display().to_string();
     let run = |program: &Path, arguments: &[&str]| {
         let output = Command::new(program).args(arguments).output().expect("it is built");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let text = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
         if output.status.success() { Ok(text.trim().to_owned()) } else { Err(text) }
     };
     let example = Path::new(BINARY).with_file_name("examples/disk_store");

@@ -3,7 +3,6 @@
 //! They are not part of `library`, because a new child process briefly holds the file locks and sockets of its parent.
 #![cfg(all(feature = "cli", unix))]
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the tests use real files and time")]
-#![expect(clippy::unwrap_used, reason = "a test fails on anything unexpected")]
 
 mod command_line;
 mod commands;

@@ -50,9 +50,7 @@ fn merge(members: usize) -> [String; 2] {
     let ours = theory::merge(members, 60, 1);
     let mut world = FocaWorld::new(members, 1);
     world.run_for(Duration::from_secs(3));
-    for slot in 0..members / 2 {
-        world.sides[slot] = 1;
-    }
+    world.sides[..members / 2].fill(1);
     world.run_for(Duration::from_secs(60));
     world.sides.fill(0);
     let downs = world.downs;

@@ -58,7 +58,7 @@ fn git(tree: &Path, arguments: &[&str]) -> Result<String> {
     let output =
         Command::new("git").current_dir(tree).args(arguments).output().context("cannot start git")?;
     ensure!(output.status.success(), "git has failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }
 
 #[cfg(test)]

@@ -30,10 +30,9 @@ impl Invocation {
     fn new(program: &Path, test: Option<String>, package: Option<String>, source: &Path) -> Invocation {
         let stem = program.file_stem().unwrap_or_default().to_string_lossy();
         let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
-        // Cargo puts a test program into `target/PROFILE/deps`, and that of an example into `target/PROFILE/examples`.
-        let parent =
-            program.parent().filter(|parent| parent.ends_with("deps") || parent.ends_with("examples"));
-        let profile = parent.and_then(Path::parent);
+        // Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
+        let above = |levels, name| program.ancestors().nth(levels).filter(|it| it.ends_with(name))?.parent();
+        let profile = above(1, "examples").or_else(|| above(1, "out").and(above(4, "build")));
         let command = match (&test, profile, package) {
             (Some(test), Some(profile), Some(package)) => {
                 let (profile, target) = (profile_flag(profile), target_flag(target, source));
@@ -138,7 +137,7 @@ pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
 /// Decodes UTF-8 or UTF-16. A plan is ASCII, so it is enough to drop the zero bytes and the byte order mark of UTF-16.
 fn decode(mut bytes: Vec<u8>) -> String {
     bytes.retain(|byte| ![0, 0xfe, 0xff].contains(byte));
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[cfg(test)]
@@ -148,10 +147,18 @@ mod tests {
     #[test]
     fn command_names_the_package_the_profile_and_the_target() {
         for (program, source, flags) in [
-            ("/w/target/debug/deps/my_test-01ab", "shop/tests/my-test.rs", " --test my-test"),
-            ("/w/target/release/deps/chaos-01ab", "tests/chaos/orders.rs", " --release --test chaos"),
-            ("/w/target/full/examples/jobs-01ab", "examples/jobs.rs", " --profile full --example jobs"),
-            ("/w/target/debug/deps/shop-01ab", "src/tests/orders.rs", ""),
+            ("/w/target/debug/build/shop/01ab/out/my_test-01ab", "shop/tests/my-test.rs", " --test my-test"),
+            (
+                "/w/target/release/build/shop/01ab/out/chaos-01ab",
+                "tests/chaos/orders.rs",
+                " --release --test chaos",
+            ),
+            (
+                "/w/target/full/build/shop/01ab/out/jobs-01ab",
+                "examples/jobs.rs",
+                " --profile full --example jobs",
+            ),
+            ("/w/target/debug/build/shop/01ab/out/shop-01ab", "src/tests/orders.rs", ""),
         ] {
             let invocation = Invocation::new(
                 Path::new(program),
@@ -168,6 +175,9 @@ mod tests {
                     && invocation.directory.ends_with("a.b")
             );
         }
+        let example =
+            Invocation::new(Path::new("/w/target/full/examples/jobs"), None, None, Path::new("jobs.rs"));
+        assert_eq!(example.directory, Path::new("/w/target/rivven-sim/jobs/jobs"));
         let program = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
         assert_eq!(program.command, "'/it'\\''s mine/soak'");
     }

@@ -10,9 +10,7 @@ use rivven_sim::world::{Options, run};
 
 /// Returns the path of the example, which `cargo build --example released_node` must have built with the profile of this test.
 fn program() -> PathBuf {
-    let tests = std::env::current_exe().expect("the path of this program");
-    let built = tests.parent().and_then(|folder| folder.parent()).expect("a folder");
-    let program = built.join("examples/released_node");
+    let program = PathBuf::from(env!("CARGO_BIN_EXE_rivven-sim")).with_file_name("examples/released_node");
     assert!(
         program.exists(),
         "{} is missing; run `cargo build --profile full --example released_node`",

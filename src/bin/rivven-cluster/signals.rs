@@ -1,6 +1,5 @@
 //! Signals that stop this process, or that it forwards.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
@@ -59,7 +58,7 @@ pub fn end_as_first_process() {
     let _ = std::thread::Builder::new().name("rivven signals".to_owned()).spawn(exit_on_signal);
 }
 
-fn exit_on_signal() -> io::Result<Infallible> {
+fn exit_on_signal() -> io::Result<!> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let signal = runtime.block_on(async { Ok::<_, io::Error>(Signals::listen(&kinds)?.next().await) })?;

@@ -98,8 +98,8 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
     // The last topic seen on each node, and how often it was seen.
     let mut seen = vec![(u32::MAX, 0_u64); nodes.len()];
     for (number, row) in board.rows.iter().enumerate() {
-        for slot in to_usize(row.first)..to_usize(row.end) {
-            let node = board.slots[slot];
+        let slots = to_usize(row.first)..to_usize(row.end);
+        for (slot, &node) in slots.clone().zip(&board.slots[slots]) {
             if node == NO_NODE || place[to_usize(node)] == usize::MAX {
                 continue;
             }

@@ -36,7 +36,7 @@ struct JoinRequest {
 
 #[derive(Deserialize, Serialize)]
 enum Outcome {
-    Welcome(Welcome),
+    Welcome(Box<Welcome>),
     Refused(JoinRefusal),
     /// Ask again; this is missing.
     Wait(String),

@@ -247,7 +247,7 @@ impl JoinConfig {
 impl From<Outcome> for Result<Welcome, JoinError> {
     fn from(outcome: Outcome) -> Result<Welcome, JoinError> {
         match outcome {
-            Outcome::Welcome(welcome) => Ok(welcome),
+            Outcome::Welcome(welcome) => Ok(*welcome),
             Outcome::Refused(refusal) => Err(refusal.into()),
             Outcome::Wait(reason) => Err(JoinError::TooLate(reason)),
         }

@@ -139,7 +139,7 @@ pub(super) async fn admit(
         Ok(Ok(EnrollmentResponse::Admitted(node, Some(certificate), members))) => {
             let authorities =
                 client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();
-            Outcome::Welcome(Welcome { node, certificate, authorities, members, settings })
+            Outcome::Welcome(Box::new(Welcome { node, certificate, authorities, members, settings }))
         }
         Ok(Ok(EnrollmentResponse::Admitted(node, None, _))) => Outcome::Wait(format!(
             "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"

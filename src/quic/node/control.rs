@@ -1,6 +1,5 @@
 //! Ends a [`RaftNode`](crate::RaftNode) without owning it.
 
-use core::convert::Infallible;
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::oneshot;
@@ -12,7 +11,7 @@ use crate::driver::Handle;
 use crate::quic::{Client, RaftNodeError};
 
 /// The node stops at once when this sender is dropped.
-pub(super) type Owner = Mutex<Option<oneshot::Sender<Infallible>>>;
+pub(super) type Owner = Mutex<Option<oneshot::Sender<!>>>;
 
 pub(crate) struct NodeControl {
     pub(super) clients: Arc<Clients>,

@@ -86,7 +86,6 @@ impl RaftNodeError {
     ///
     /// It is 78 (`EX_CONFIG`) if the error [needs a correction](Self::needs_correction), so that a supervisor can stop
     /// restarting the server, and 1 otherwise.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
     }

@@ -3,7 +3,6 @@
 //! This file contains all of the wiring. An application that needs another transport or event loop can assemble the
 //! same parts in its own way.
 
-use core::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -127,7 +126,7 @@ pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
 #[derive(Default)]
 pub(super) struct OwnerLink {
     /// Completes when the owner is dropped. `None` if the node has no owner.
-    pub(super) owner: Option<oneshot::Receiver<Infallible>>,
+    pub(super) owner: Option<oneshot::Receiver<!>>,
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
     pub(super) _folder: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.

@@ -25,10 +25,9 @@ fn is_sufficient(provider: &CryptoProvider) -> bool {
         && provider.signature_verification_algorithms.supported_schemes().contains(&SignatureScheme::ED25519)
 }
 
-// `expect` would warn with earlier versions of rustls, including the one in Cargo.lock.
-#[allow(
-    deprecated,
-    reason = "rustls deprecates ring from 0.23.48 on, because it has no post-quantum key exchange"
+#[cfg_attr(
+    not(feature = "quic-aws-lc-rs"),
+    expect(deprecated, reason = "ring has no post-quantum key exchange")
 )]
 fn built_in() -> CryptoProvider {
     cfg_select! {

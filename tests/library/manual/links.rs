@@ -126,7 +126,7 @@ fn internals_name_functions_that_exist() {
                 continue;
             };
             let separators = std::iter::once(":").chain(std::iter::repeat(","));
-            let listed = pieces[at + 1..].chunks_exact(2).zip(separators);
+            let listed = pieces[at + 1..].as_chunks::<2>().0.iter().zip(separators);
             for (pair, _) in listed.take_while(|(pair, separator)| pair[0].trim() == *separator) {
                 checked += 1;
                 if !['(', '<'].iter().any(|next| source.contains(&format!("fn {}{next}", pair[1]))) {

@@ -155,7 +155,7 @@ fn keys_of_the_product() -> BTreeSet<String> {
     let expected = |yaml: String| -> Option<Vec<String>> {
         let problem = Settings::parse(&yaml, Path::new(".")).err()?.problem;
         let list = problem.split_once("expected one of ")?.1.split(';').next()?;
-        Some(list.split(", ").map(str::to_owned).collect())
+        Some(list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect())
     };
     let mut keys = BTreeSet::new();
     for name in expected("cluster: { unknown: 1 }".to_owned()).expect("a list of keys") {

@@ -1,6 +1,5 @@
 //! Consumer groups with a backlog, on three real nodes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,7 +54,7 @@ async fn member_commits_in_parts_and_starts_at_a_supplied_position() {
     assert_eq!(committed().await, Some(5));
 
     let stored = positions.find(0, StartAt::Offset(Offset::new(8))).await.expect("it has a leader");
-    let lookup = move |_, _| std::future::ready(Ok::<_, Infallible>(Some(stored.clone())));
+    let lookup = move |_, _| std::future::ready(Ok::<_, !>(Some(stored.clone())));
     let mut member = join(&partitions, GroupOptions::default().with_positions(lookup)).await;
     assert_eq!(next(&mut member).await, [8, 9]);
     member.finish_before(Offset::new(9));

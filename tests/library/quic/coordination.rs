@@ -111,7 +111,7 @@ async fn all_pages_of_a_range_form_a_consistent_snapshot() {
     write(&client, 0).await;
     let writer = external(&cluster);
     let writing = async {
-        for number in 1.. {
+        for number in 1..u64::MAX {
             write(&writer, number).await;
         }
     };

@@ -76,6 +76,7 @@ fn tls(authority: &Authority) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     authority.write(folder.path()).expect("written");
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(folder.path().join("ca.pem")).expect("a root")).expect("sound");
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -192,8 +192,7 @@ impl Host {
     /// Runs the program there, with the words of `line`. Returns its output, or its error.
     pub fn exec(&self, line: &str) -> Result<String, String> {
         let done = self.in_data(&Vec::from_iter(line.split_whitespace())).output().expect("it runs");
-        let [output, error] =
-            [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let [output, error] = [done.stdout, done.stderr].map(String::from_utf8_lossy_owned);
         if done.status.success() { Ok(output) } else { Err(error) }
     }
 

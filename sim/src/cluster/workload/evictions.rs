@@ -45,7 +45,7 @@ pub(super) async fn evict(actor: Actor) {
     let operator = actor.open(Caller::Operator);
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
-        for number in 0.. {
+        for number in 0..u64::MAX {
             sleep(actor.millis(100, 1000)).await;
             let ways = [Way::Revoke, Way::Withdraw, Way::EndSession];
             let Some(way) = actor.pick(ways).filter(|_| actor.has_level(ACCESS_CHANGES)) else { continue };

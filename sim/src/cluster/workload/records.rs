@@ -106,8 +106,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
                 let padding = actor.below(actor.shape().record_bytes_max + 1);
                 value.resize(value.len() + to_usize(padding), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
-                let (record, partition) =
-                    (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
+                let record = Record { key, value: value.into() };
+                let partition = (!is_spread).then_some(partition);
                 let sending =
                     send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
                 pending.spawn(order.clone().check(actor.clone(), sent, sending));

@@ -73,7 +73,7 @@ impl World {
                         .queue
                         .push(self.now + self.random.between(1, TICK), (session, Event::Query(query)));
                 }
-                GroupInput::Watched(Some(changes).filter(|_| self.random.chance(9, 10)))
+                GroupInput::Watched(self.random.chance(9, 10).then_some(changes))
             }
             Event::Read(..)
             | Event::Input(_)

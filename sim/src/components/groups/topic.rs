@@ -37,7 +37,8 @@ impl Partition {
 
     pub(super) fn elect(&mut self, random: &mut Stream) {
         self.epoch = self.epoch.next();
-        self.known_end = Some(self.any_boundary(random)).filter(|_| random.chance(1, 2));
+        let end = self.any_boundary(random);
+        self.known_end = random.chance(1, 2).then_some(end);
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.

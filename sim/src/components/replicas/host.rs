@@ -87,8 +87,7 @@ impl Log {
 
 /// Returns the values of the records in a batch.
 fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
-    let value = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-    records.chunks_exact(RECORD).map(value)
+    records.as_chunks::<RECORD>().0.iter().copied().map(u64::from_le_bytes)
 }
 
 /// A simulated node.

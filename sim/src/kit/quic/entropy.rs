@@ -32,6 +32,7 @@ pub(crate) fn begin(seed: Seed) {
 /// Build your own TLS configurations with it to keep them deterministic. Use Ed25519 keys, because RSA and ECDSA
 /// signatures take random numbers from the operating system.
 pub fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let crypto =
         CryptoProvider { secure_random: &Seeded, kx_groups: vec![&SeededX25519], ..ring::default_provider() };
     Arc::new(crypto)

@@ -13,8 +13,6 @@ use crate::output::Failure;
 /// System calls, context switches, calls that send datagrams, and page faults.
 const EVENTS: [&str; 4] =
     ["raw_syscalls:sys_enter", "context-switches", "syscalls:sys_enter_sendmsg", "page-faults"];
-/// The functions of mimalloc that Rust calls.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 
 /// A running `perf stat`.
 pub struct Perf(Child);
@@ -110,12 +108,17 @@ impl Callgrind {
 /// Sums up the instructions and the allocations in profiles of callgrind's format.
 fn totals_in(profiles: &str) -> [u64; 2] {
     let number = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
-    let (mut instructions, mut allocations, mut callee) = (0, 0, "");
+    let is_mimalloc = |function: &str| function.trim_start_matches('_').starts_with("mi_");
+    let (mut instructions, mut allocations) = (0, 0);
+    let (mut caller, mut callee) = ("", "");
     for line in profiles.lines() {
-        // Callgrind appends the depth of a recursive call to the name.
-        callee = line.strip_prefix("cfn=").and_then(|name| name.split('\'').next()).unwrap_or(callee);
+        caller = line.strip_prefix("fn=").unwrap_or(caller);
+        callee = line.strip_prefix("cfn=").unwrap_or(callee);
         instructions += line.strip_prefix("totals:").map_or(0, number);
-        allocations += line.strip_prefix("calls=").filter(|_| ALLOCATORS.contains(&callee)).map_or(0, number);
+        // The entry points of mimalloc differ between its versions, and call each other.
+        if is_mimalloc(callee) && callee.contains("alloc") && !is_mimalloc(caller) {
+            allocations += line.strip_prefix("calls=").map_or(0, number);
+        }
     }
     [instructions, allocations]
 }
@@ -149,5 +152,11 @@ mod tests {
     fn profiles_of_all_processes_add_up() {
         let profile = "fn=main\n0 7\ncfn=mi_malloc_aligned\ncalls=5 0\n0 90\ncfn=mi_free\ncalls=4 0\n0 40\ntotals: 137\n";
         assert_eq!(totals_in(&profile.repeat(3)), [411, 15]);
+    }
+
+    #[test]
+    fn allocation_counts_once() {
+        let profile = "fn=main\ncfn=mi_realloc\ncalls=2 0\n0 9\nfn=mi_realloc\ncfn=_mi_malloc_generic\ncalls=2 0\n0 5\n";
+        assert_eq!(totals_in(profile), [0, 2]);
     }
 }

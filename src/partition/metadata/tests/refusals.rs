@@ -180,7 +180,7 @@ fn partition_commands_are_rejected_with_specific_reason() {
             Refusal::LeaderStale { leader: Some(id(1)), epoch: LeaderEpoch::new(1) },
         ),
         (alter(&world, |a| a.epoch = first.next()), Refusal::PartitionEpochStale { current: first }),
-        (alter(&world, |a| a.in_sync.truncate(0)), Refusal::NotInSync(id(1))),
+        (alter(&world, |a| a.in_sync.clear()), Refusal::NotInSync(id(1))),
         (alter(&world, |a| a.in_sync.push((id(4), world.epoch(4)))), Refusal::NotInSync(id(4))),
         (alter(&world, |a| a.in_sync[1].1 = NodeEpoch::new(0)), Refusal::NotInSync(id(2))),
         (elect(nowhere, first, Election::Preferred), Refusal::PartitionUnknown(nowhere)),

@@ -253,7 +253,7 @@ fn violation(what: String) -> Verdict {
 impl Records {
     /// Sets the simulated time.
     pub fn note_time(&mut self, now: Duration) {
-        self.now = Some(now).filter(|_| !self.are_clocks_uneven);
+        self.now = (!self.are_clocks_uneven).then_some(now);
     }
 
     /// Stops judging ages: a node's monotonic clock has jumped or drifted. Returns whether there are records.

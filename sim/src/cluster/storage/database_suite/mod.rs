@@ -75,7 +75,7 @@ fn commit_until_killed<R: DatabaseRig>(order: &Order, seed: u64) {
     let mut database = create::<R>(&R::Medium::at(&order.path).expect("it has a path"));
     // An engine may write only when it syncs. In one that does not, nearly all kills would hit the wait for the disk.
     let always_syncs = order.survives.is_multiple_of(2);
-    for number in 1.. {
+    for number in 1..u64::MAX {
         apply::<R>(&mut database, seed, number);
         order.commit(number, || commit(&mut database, number, always_syncs || number + 1 == order.survives));
     }

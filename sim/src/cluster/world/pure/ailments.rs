@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
         if stale.is_some_and(|(window, _)| self.now < (window.begins + STALE) * MILLISECOND) {
             return Some(self.neighbor(host)).filter(|other| *other != from);
         }
-        Some(host).filter(|_| !self.ails(host, Ailment::Nat))
+        (!self.ails(host, Ailment::Nat)).then_some(host)
     }
 
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.

@@ -48,7 +48,10 @@ fn draw_timing(draws: &mut Stream) -> Timing {
         sync_interval: periods(&[1, 30]),
         heal_interval: periods(&[1, 5]),
         retention: periods(&[0, 1, 20]),
-        suspicion_min: Some(periods(&[0, 3])).filter(|_| draws.chance(1, 3)),
+        suspicion_min: {
+            let least = periods(&[0, 3]);
+            draws.chance(1, 3).then_some(least)
+        },
         probe_timeout: period * *pick(draws, &[0, 1, 3, 4]) / 4,
         helpers: *pick(draws, &[0, 1, 3, 64, 65]),
         suspicion_alpha: *pick(draws, &[0, 4, 8]),
