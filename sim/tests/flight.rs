@@ -7,6 +7,7 @@
     reason = "it starts the program, reads what it writes, and finds a free port by binding it"
 )]
 
+use std::assert_matches;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -164,7 +165,7 @@ fn production_panic_becomes_a_report_in_two_commands() {
         is_broken.store(true, Ordering::Release);
         running.task.await.expect("the driver contains it")
     });
-    assert!(matches!(&ended, Err(DriverError::Panicked(why)) if why.contains("time went back")), "{ended:?}");
+    assert_matches!(&ended, Err(DriverError::Panicked(why)) if why.contains("time went back"));
     let flights = flights_in(&folder.path().join("flights"));
     let [flight] = &flights[..] else { panic!("one flight, not {flights:?}") };
     let flight = flight.display().to_string();
@@ -230,7 +231,7 @@ fn invalid_or_altered_flight_recording_is_rejected_or_diverges() {
     assert_eq!(decode_flight(b"something else").unwrap_err(), FlightError::NoFlight);
     let mut later = bytes.clone();
     later[8] += 1;
-    assert!(matches!(decode_flight(&later), Err(FlightError::OtherVersion { .. })));
+    assert_matches!(decode_flight(&later), Err(FlightError::OtherVersion { .. }));
     for place in [21, bytes.len() / 2, bytes.len() - 1] {
         let mut rotten = bytes.clone();
         rotten[place] ^= 1;
@@ -250,7 +251,7 @@ fn invalid_or_altered_flight_recording_is_rejected_or_diverges() {
     let written = flight.steps.iter().position(|step| matches!(as_input(step), Some(Input::Written(_))));
     flight.steps.remove(written.expect("there is one"));
     let played = replay(&flight, &mut Trace::off());
-    assert!(matches!(played.ending, Ending::Differs(..)), "{played:?}");
+    assert_matches!(played.ending, Ending::Differs(..), "{played:?}");
     let changed = folder.path().join("changed.flight");
     std::fs::write(&changed, flight.encode()).expect("a writable folder");
     let (code, told) = sim(&["replay", "--flight", &changed.display().to_string()]);

@@ -237,12 +237,14 @@ fn malformed(error: impl ToString) -> CodecError {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     #[test]
     fn oversized_length_prefix_is_rejected_without_allocation() {
         let claims_an_exabyte = [0xfd, 0, 0, 0, 0, 0, 0, 0, 0x10];
-        assert!(matches!(decode::<Vec<u64>>(&claims_an_exabyte), Err(CodecError::Malformed(_))));
+        assert_matches!(decode::<Vec<u64>>(&claims_an_exabyte), Err(CodecError::Malformed(_)));
     }
 
     #[test]

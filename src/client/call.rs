@@ -377,6 +377,8 @@ pub(crate) fn reason_at(address: &PeerName, why: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -498,7 +500,7 @@ mod tests {
             call.answered(NOW + Duration::from_secs(seconds), &name(1), Ok(reply), &mut nodes)
         };
         assert_eq!(busy(25), Next::Pause);
-        assert!(matches!(busy(27), Next::Done(Err(ClientError::Unavailable(_)))));
+        assert_matches!(busy(27), Next::Done(Err(ClientError::Unavailable(_))));
     }
 
     #[test]
@@ -507,7 +509,7 @@ mod tests {
         call.begin(NOW, &mut nodes).unwrap();
         rejected(&mut call, &mut nodes, 1, hint(2));
         let last = call.begin(call.until() - Duration::from_millis(5), &mut nodes);
-        assert!(matches!(last, Err(ClientError::Unavailable(_))), "{last:?}");
+        assert_matches!(last, Err(ClientError::Unavailable(_)));
     }
 
     #[test]
@@ -567,16 +569,14 @@ mod tests {
     fn only_idempotent_commands_are_retried_after_a_lost_reply() {
         let lost = || Err(Failure::Lost("the connection broke".to_owned()));
         let next = command().answered(NOW, &name(1), lost(), &mut nodes());
-        assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))));
+        assert_matches!(next, Next::Done(Err(ClientError::Unknown(_))));
         let ticket = Ticket { session: LogIndex::new(5), number: 1, oldest: 1 };
         let once = Request::Propose(Proposal::Once { ticket, command: Bytes::from("a") });
         let (mut once, mut nodes) = (call(&once), nodes());
         assert_eq!(once.answered(NOW, &name(1), lost(), &mut nodes), Next::Pause);
-        assert!(
-            matches!(
-                rejected(&mut once, &mut nodes, 2, Rejection::Forbidden),
-                Next::Done(Err(ClientError::Unknown(_)))
-            ),
+        assert_matches!(
+            rejected(&mut once, &mut nodes, 2, Rejection::Forbidden),
+            Next::Done(Err(ClientError::Unknown(_))),
             "the first attempt may have been carried out"
         );
     }
@@ -587,7 +587,7 @@ mod tests {
         let mut once = call(&Request::Propose(Proposal::Once { ticket, command: Bytes::from("a") }));
         assert_eq!(once.answered(NOW, &name(1), Ok(Reply::Unknown), &mut nodes()), Next::Pause);
         let next = once.answered(NOW, &name(2), Err(Failure::TooLarge(9)), &mut nodes());
-        assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))), "{next:?}");
+        assert_matches!(next, Next::Done(Err(ClientError::Unknown(_))));
     }
 
     #[test]
@@ -596,7 +596,7 @@ mod tests {
         let lost = Err(Failure::Lost("the connection broke".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), lost, &mut nodes), Next::Pause);
         let late = call.begin(call.until(), &mut nodes);
-        assert!(matches!(late, Err(ClientError::Unavailable(why)) if why.contains("broke")));
+        assert_matches!(late, Err(ClientError::Unavailable(why)) if why.contains("broke"));
     }
 
     #[test]
@@ -606,7 +606,7 @@ mod tests {
         assert_eq!(call.answered(NOW, &name(1), refused(), &mut nodes), Next::Pause);
         assert_eq!(call.answered(NOW, &name(2), refused(), &mut nodes), Next::Pause);
         let next = call.answered(NOW, &name(3), refused(), &mut nodes);
-        assert!(matches!(next, Next::Done(Err(ClientError::Rejected(Rejection::Denied(_))))));
+        assert_matches!(next, Next::Done(Err(ClientError::Rejected(Rejection::Denied(_)))));
     }
 
     #[test]
@@ -646,6 +646,6 @@ mod tests {
         let (mut call, mut nodes) = (command(), nodes());
         call.answered(NOW, &name(1), Ok(Reply::Unknown), &mut nodes);
         let next = rejected(&mut call, &mut nodes, 1, hint(2));
-        assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))), "{next:?}");
+        assert_matches!(next, Next::Done(Err(ClientError::Unknown(_))));
     }
 }

@@ -87,6 +87,7 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

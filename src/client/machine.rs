@@ -458,6 +458,8 @@ impl Machine for ClientMachine {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::Term;
     use crate::raft::Position;
@@ -474,9 +476,9 @@ mod tests {
         let mut client = ClientMachine::new(nodes, Seed::new(1));
         let request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(10) });
         client.handle(at(0), ClientInput::Ask { id: 0, request, until: at(100) });
-        assert!(matches!(client.poll(), Some(ClientOutput::Send { id: 0, attempt: 1, .. })));
+        assert_matches!(client.poll(), Some(ClientOutput::Send { id: 0, attempt: 1, .. }));
         answer(&mut client, 0, 1, Reply::Opened { session: SESSION });
-        assert!(matches!(client.poll(), Some(ClientOutput::Done { id: 0, result: Ok(_) })));
+        assert_matches!(client.poll(), Some(ClientOutput::Done { id: 0, result: Ok(_) }));
         client
     }
 
@@ -548,10 +550,7 @@ mod tests {
         assert_eq!(sent(&mut client).len(), 2);
         client.handle_timeout(at(1000));
         let over = client.poll();
-        assert!(
-            matches!(over, Some(ClientOutput::Done { result: Err(ClientError::Unknown(_)), .. })),
-            "{over:?}"
-        );
+        assert_matches!(over, Some(ClientOutput::Done { result: Err(ClientError::Unknown(_)), .. }));
         assert_eq!(client.deadline(), None);
     }
 
@@ -604,7 +603,7 @@ mod tests {
         assert!(next_attempt(&mut client).is_some() && next_attempt(&mut client).is_some());
         let outcome = Ok(Reply::Opened { session: LogIndex::new(8) });
         client.handle(at(7000), ClientInput::Answered { id: 1, attempt: 1, outcome });
-        assert!(matches!(client.poll(), Some(ClientOutput::Done { id: 1, result: Ok(_) })));
+        assert_matches!(client.poll(), Some(ClientOutput::Done { id: 1, result: Ok(_) }));
         assert_eq!(client.session(LogIndex::new(8)).unwrap().time().until(), Some(at(9000)));
     }
 

@@ -302,6 +302,8 @@ impl PartitionError {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::{ProducerId, TopicId};
     use crate::partition::replica::io::{Acks, Stamp};
@@ -338,10 +340,10 @@ mod tests {
             "the first copy was sent after one second"
         );
         assert_eq!(answered(&mut call, PartitionRequestError::Busy), None);
-        assert!(matches!(call.begin(at(6000)), Err(Unanswered::Unknown(_))));
+        assert_matches!(call.begin(at(6000)), Err(Unanswered::Unknown(_)));
         let mut call = batch(None);
         let outcome = answered(&mut call, PartitionRequestError::Deposed);
-        assert!(matches!(outcome, Some(Err(Unanswered::Unknown(_)))));
+        assert_matches!(outcome, Some(Err(Unanswered::Unknown(_))));
     }
 
     #[test]
@@ -363,7 +365,7 @@ mod tests {
         );
         assert_eq!(answered(&mut call, PartitionRequestError::Busy), None);
         assert!(call.begin(at(9000)).is_ok());
-        assert!(matches!(call.begin(at(9950)), Err(Unanswered::TooLate(_))), "an answer would come too late");
+        assert_matches!(call.begin(at(9950)), Err(Unanswered::TooLate(_)), "an answer would come too late");
         let outcome = answered(&mut call, PartitionRequestError::StampWithoutAll);
         assert_eq!(outcome, Some(Err(Unanswered::Refused(PartitionRequestError::StampWithoutAll))));
     }

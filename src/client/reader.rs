@@ -341,6 +341,8 @@ impl Reader {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::TopicId;
 
@@ -356,7 +358,7 @@ mod tests {
             LeaderEpoch::new(1),
             &nothing,
         );
-        assert!(matches!(step, ReaderStep::Stopped(Discontinuity::Replaced, _)));
+        assert_matches!(step, ReaderStep::Stopped(Discontinuity::Replaced, _));
     }
 
     #[test]

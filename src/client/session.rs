@@ -197,6 +197,8 @@ impl Numbers {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -262,7 +264,7 @@ mod tests {
         assert_eq!(numbers.begin(false), Ok(Some(2)));
         numbers.answered(NOW, 2, done(1), &call(false)).unwrap();
         let forgotten = numbers.answered(NOW, 1, Reply::Expired, &call(true));
-        assert!(matches!(forgotten, Err(ClientError::Unknown(_))), "the session is alive");
+        assert_matches!(forgotten, Err(ClientError::Unknown(_)), "the session is alive");
     }
 
     #[test]

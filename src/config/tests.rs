@@ -1,5 +1,6 @@
 //! Tests for reading the configuration file, and for its error messages.
 
+use std::assert_matches;
 use std::io::Write as _;
 
 use super::*;
@@ -505,6 +506,6 @@ fn setting_that_does_not_apply_causes_a_warning() {
         ("partitioning: {unfence_hold_ms: 10min}", "at most 300s"),
     ] {
         let found = warnings(keys);
-        assert!(matches!(&found[..], [only] if only.contains(expected)), "{keys}: {found:?}");
+        assert_matches!(&found[..], [only] if only.contains(expected), "{keys}: {found:?}");
     }
 }

@@ -1,5 +1,7 @@
 //! The rules of formation, one test each, on a single machine fed by hand.
 
+use core::assert_matches;
+
 use super::*;
 
 fn node(id: u64) -> NodeId {
@@ -28,7 +30,7 @@ fn start_with(peers: &[u64], standing: FormationState) -> Formation {
 fn greet(machine: &mut Formation, from: u64, standing: FormationState) -> Vec<Output> {
     let message = Message::Greeting { standing, names: None, address: peer(from) };
     let mut outputs = handle(machine, Input::Message { from: node(from), message });
-    assert!(matches!(outputs.remove(0), Output::Send { message: Message::Answer { .. }, .. }));
+    assert_matches!(outputs.remove(0), Output::Send { message: Message::Answer { .. }, .. });
     outputs
 }
 
@@ -261,7 +263,7 @@ fn duplicate_peer_and_self_as_peer_are_rejected() {
     let own = Refusal::PeerIsSelf { name: peer(3), node: node(1) };
     assert_eq!(identify(&mut machine, 3, 1), [Output::Refused(own)]);
     let outputs = hear(&mut machine, 2, FormationState::Formed(set(&[2, 3])));
-    assert!(matches!(outputs[..], [Output::Record(FormationState::Joining { .. })]), "{outputs:?}");
+    assert_matches!(outputs[..], [Output::Record(FormationState::Joining { .. })]);
 }
 
 #[test]

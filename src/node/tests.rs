@@ -3,6 +3,7 @@
 #[path = "../../tests/support/cluster.rs"]
 pub(crate) mod cluster;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use super::*;
@@ -185,10 +186,7 @@ fn a_command_is_answered_when_it_is_applied_and_not_before() {
     assert_eq!(replies(settle(&mut node)), []);
     hear(&mut node, 2, Body::AppendAccepted { index: LogIndex::new(3), commit: LogIndex::new(1) });
     let replies = replies(settle(&mut node));
-    assert!(
-        matches!(&replies[..], [(7, Reply::Done { at, .. })] if at.index == LogIndex::new(3)),
-        "{replies:?}"
-    );
+    assert_matches!(&replies[..], [(7, Reply::Done { at, .. })] if at.index == LogIndex::new(3));
 }
 
 #[test]
@@ -313,10 +311,8 @@ fn leader_deduplicates_forwards_and_accepts_none_from_another_term() {
     let call = CallId { node: id(2), boot: BootId::new(1), number: 1 };
     let question = |term| Message::Forward { call, term: Term::new(term), proposal: once(2, 1) };
     let outputs = told_by_2(&mut node, question(1));
-    assert!(
-        matches!(messages(&outputs)[..], [Message::Forwarded { reply, .. }] if **reply == Reply::Unknown),
-        "{outputs:?}"
-    );
+    assert_matches!(messages(&outputs)[..], [Message::Forwarded { reply, .. }] if **reply == Reply::Unknown,
+        "{outputs:?}");
     told_by_2(&mut node, question(2));
     told_by_2(&mut node, question(2));
     assert_eq!(node.status().stats.appended, 1);
@@ -587,10 +583,7 @@ fn reply_right_after_snapshot_reports_its_applied_index() {
     node.handle(node.core.cx.now, Input::SnapshotSaved);
     ask(&mut node, 1, Request::QueryStale { query: Bytes::from_static(b"k") });
     let replies = replies(settle(&mut node));
-    assert!(
-        matches!(&replies[..], [(1, Reply::Answer { applied, .. })] if applied.value() == 20),
-        "{replies:?}"
-    );
+    assert_matches!(&replies[..], [(1, Reply::Answer { applied, .. })] if applied.value() == 20);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Rules of a single member in states that a running group rarely reaches.
 
+use core::assert_matches;
+
 use super::*;
 
 /// The term in which node 1 becomes the leader.
@@ -243,7 +245,7 @@ fn announcement_follows_its_commit_and_replaces_a_heartbeat() {
     for _ in 0..8 {
         raft.handle(raft.now, Input::Note("command".into()));
         let outputs = replicate(&mut raft);
-        assert!(matches!(outputs[0], Output::Commit(_)), "{outputs:?}");
+        assert_matches!(outputs[0], Output::Commit(_), "{outputs:?}");
         assert_eq!(outputs.iter().filter(|output| is_heartbeat(output)).count(), 2);
         answer_heartbeat(&mut raft, &[2, 3]);
         raft.handle_timeout(raft.now + 6 * TICK);
@@ -257,7 +259,7 @@ fn postponed_entries_leave_room_in_the_next_step() {
     let Some(Output::Commit(entries)) = drain(&mut raft).pop() else { panic!("entry 2 is committed") };
     raft.postpone(core::iter::repeat_n(entries[0].clone(), 10_000));
     raft.begin_turn();
-    assert!(matches!(raft.poll(), Some(Output::Commit(_))));
+    assert_matches!(raft.poll(), Some(Output::Commit(_)));
     raft.note_work(1);
     assert!(!raft.is_step_full());
 }

@@ -408,6 +408,7 @@ impl Bytes for fs::File {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
     use core::cell::RefCell;
 
     use super::*;
@@ -435,7 +436,7 @@ mod tests {
     fn reader_does_not_ignore_a_lock_file_that_it_cannot_open() {
         let directory = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(LOCK, directory.path().join(LOCK)).unwrap();
-        assert!(matches!(SystemFolder::open_to_read(directory.path()), Err(StorageError::Open { .. })));
+        assert_matches!(SystemFolder::open_to_read(directory.path()), Err(StorageError::Open { .. }));
     }
 
     #[test]

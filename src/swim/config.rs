@@ -327,12 +327,14 @@ pub(super) fn scale(duration: Duration, factor: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     #[test]
     fn probe_timeout_equal_to_period_is_rejected() {
         let timing = Timing { probe_timeout: Timing::LAN.period, ..Timing::LAN };
-        assert!(matches!(timing.validate(), Err(ConfigError::ProbeTimeout { .. })));
+        assert_matches!(timing.validate(), Err(ConfigError::ProbeTimeout { .. }));
         let timing = Timing { gossip_interval: Duration::ZERO, ..Timing::LAN };
         assert_eq!(timing.validate(), Err(ConfigError::Zero("the gossip interval")));
     }

@@ -448,6 +448,8 @@ impl Deadline {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::application::kv::KeyValue;
 
@@ -477,7 +479,7 @@ mod tests {
         start.abort();
         cluster.starting = Some((1, start));
         let result = cluster.finish_start().await;
-        assert!(matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled })));
+        assert_matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled }));
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! The administration of a node on the segment log, through public requests and without a runtime.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
@@ -114,7 +115,7 @@ impl Driven {
                 epoch: Some(epoch),
                 ask: PartitionRequest::Produce(produce),
             });
-            assert!(matches!(reply.partition_answer(), Some(Ok(Answer::Produced { .. }))), "{reply:?}");
+            assert_matches!(reply.partition_answer(), Some(Ok(Answer::Produced { .. })), "{reply:?}");
         }
         (partition, epoch)
     }
@@ -126,10 +127,7 @@ fn topic_is_trimmed_backed_up_and_restored() {
     let mut driven = Driven::start(directory.path());
     let (partition, epoch) = driven.fill_topic();
     let trimmed = driven.ask(Request::delete_records(partition, epoch, Offset::new(1), 7)).partition_answer();
-    assert!(
-        matches!(trimmed, Some(Ok(Answer::Offsets { start, .. })) if start == Offset::new(1)),
-        "{trimmed:?}"
-    );
+    assert_matches!(trimmed, Some(Ok(Answer::Offsets { start, .. })) if start == Offset::new(1));
 
     let mut bytes = Vec::new();
     let nodes = Nodes::new(vec![address()]);
@@ -193,7 +191,7 @@ fn first_node_starts_only_with_its_founding_record() {
             Instant::ORIGIN,
         )
     };
-    assert!(matches!(start(Durable::default()), Err(StartError::NoFoundingRecord)));
+    assert_matches!(start(Durable::default()), Err(StartError::NoFoundingRecord));
     let mut storage = MemoryStorage::default();
     storage.write(&Durable::founding_record(owner().node)).unwrap();
     start(storage.recover().unwrap()).unwrap();

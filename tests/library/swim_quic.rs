@@ -1,5 +1,6 @@
 //! Members over QUIC, with real sockets and TLS.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -101,7 +102,7 @@ async fn dropped_member_frees_its_port_at_once() {
     let config = SwimConfig { bind_addr: third.address(), known_peers: peer(&first), ..quick() };
     drop(third);
     let invalid = SwimNode::new(SwimConfig { protocol_period_ms: 0, ..config.clone() }).await;
-    assert!(matches!(invalid, Err(SwimNodeError::Config(_))), "{invalid:?}");
+    assert_matches!(invalid, Err(SwimNodeError::Config(_)));
     let next = SwimNode::new(config.clone()).await.unwrap();
     until("it has joined", 10, async || next.lifecycle() == Lifecycle::Active).await;
     next.leave().await.unwrap();

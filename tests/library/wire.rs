@@ -3,6 +3,8 @@
 #[path = "../../fuzz/src/wire.rs"]
 mod target;
 
+use core::assert_matches;
+
 use crate::support::{at, entry, node};
 use bytes::{Bytes, BytesMut};
 use rivven_cluster::formation;
@@ -120,7 +122,7 @@ fn flipped_bit_in_the_body_is_detected() {
     for byte in HEADER_BYTES..whole.len() {
         let mut bytes = whole.clone();
         bytes[byte] ^= 1;
-        assert!(matches!(decode_one(&bytes), Err(WireError::Checksum { kind: 1, .. })));
+        assert_matches!(decode_one(&bytes), Err(WireError::Checksum { kind: 1, .. }));
     }
 }
 
@@ -128,14 +130,14 @@ fn flipped_bit_in_the_body_is_detected() {
 fn body_of_another_kind_is_rejected() {
     let mut bytes = encoded(&append());
     bytes[1] = 3;
-    assert!(matches!(decode_one(&bytes), Err(WireError::Body { kind: 3, .. })), "{:?}", decode_one(&bytes));
+    assert_matches!(decode_one(&bytes), Err(WireError::Body { kind: 3, .. }));
 }
 
 #[test]
 fn a_value_that_is_too_long_for_a_frame_is_not_encoded() {
     let answer = Bytes::from(vec![0; FRAME_BYTES_MAX + 1]);
     let frame = Frame::Reply { id: 1, reply: Reply::Done { at: at(1, 1), answer } };
-    assert!(matches!(frame.encode(), Err(WireError::TooLong { .. })));
+    assert_matches!(frame.encode(), Err(WireError::TooLong { .. }));
 }
 
 #[test]

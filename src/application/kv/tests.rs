@@ -1,5 +1,6 @@
 //! Tests of the key-value map: single rules first, then a comparison with a simple model over random commands.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -470,7 +471,7 @@ fn waiting_query_does_not_need_older_history() {
         log.put("large", vec![0; MEBIBYTE]);
     }
     let query = Query::Watch { range: Range::key("small"), after: LogIndex::new(1) };
-    assert!(matches!(log.ask::<Changes>(&query), Err(Refusal::Compacted(_))));
+    assert_matches!(log.ask::<Changes>(&query), Err(Refusal::Compacted(_)));
     let until = LogIndex::new(log.last);
     let answer = decode_answer(&log.map.query_again(&query.encode(), until)).unwrap();
     assert_eq!(answer, Ok(Changes { changes: Vec::new(), until }));
@@ -581,7 +582,7 @@ fn deleted_values_soon_leave_the_snapshot() {
     let watch = |key| Query::Watch { range: Range::key(key), after };
     assert_eq!(log.ask::<Changes>(&watch("large/1")).unwrap().changes.len(), 1, "it is still in memory");
     log.map = restored(&log.map.snapshot());
-    assert!(matches!(log.ask::<Changes>(&watch("large/1")), Err(Refusal::Compacted(_))));
+    assert_matches!(log.ask::<Changes>(&watch("large/1")), Err(Refusal::Compacted(_)));
     assert!(log.ask::<Changes>(&watch("small")).is_ok());
 }
 
@@ -602,14 +603,14 @@ fn watch_survives_any_number_of_changes_outside_its_range() {
     assert_eq!(news(&log), Ok(0));
     log.put("config/limit", "2");
     assert_eq!(news(&log), Ok(1));
-    assert!(matches!(log.ask::<Changes>(&watch(Range::prefix("load/"))), Err(Refusal::Compacted(_))));
+    assert_matches!(log.ask::<Changes>(&watch(Range::prefix("load/"))), Err(Refusal::Compacted(_)));
     let page: Page =
         log.ask(&Query::Scan(Scan { at: Some(after), ..Scan::of(Range::prefix("config/")) })).unwrap();
     assert_eq!(&page.entries[0].1.value[..], b"1");
     for _ in 0..300 {
         drop(log.transact(&flood).unwrap());
     }
-    assert!(matches!(news(&log), Err(Refusal::Compacted(_))), "the change is not in the history any more");
+    assert_matches!(news(&log), Err(Refusal::Compacted(_)), "the change is not in the history any more");
     assert_eq!(restored(&log.map.snapshot()), log.map);
 }
 

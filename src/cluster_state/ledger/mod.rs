@@ -516,6 +516,8 @@ fn reject_unsupported_level(
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::{BootId, Term, Token};
     use crate::cluster_state::directory::Listing;
@@ -618,7 +620,7 @@ mod tests {
             crate::cluster_state::session::Proposal::Metadata(Box::new(raise)).seal(ClusterTime::default());
         let applied = ledger.apply(at, &entry, |_| unreachable!("it is for the metadata"));
         let refusal = Refusal::NodeLacksFeatures { node, features: 0, level: 2 };
-        assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer == Err(refusal)));
+        assert_matches!(applied, Applied::Metadata(ordered) if ordered.answer == Err(refusal));
         assert_eq!(ledger.metadata().feature_level(), 1);
     }
 

@@ -1,5 +1,7 @@
 //! What sessions promise, held against a state machine that counts.
 
+use core::assert_matches;
+
 use super::*;
 use crate::base::id::Term;
 use crate::base::primitives::to_u64;
@@ -95,7 +97,7 @@ fn full_table_evicts_the_session_that_expires_first() {
     counter.open(0, 50);
     assert_eq!(counter.sessions.count(), SESSIONS_MAX);
     assert_eq!(counter.apply(1, &once(short, 1, 0)), Applied::Expired);
-    assert!(matches!(counter.apply(1, &once(long, 1, 0)), Applied::Answered { .. }));
+    assert_matches!(counter.apply(1, &once(long, 1, 0)), Applied::Answered { .. });
 }
 
 #[test]
@@ -107,7 +109,7 @@ fn session_caches_a_bounded_number_of_responses() {
         counter.apply(1, &once(session, number, 0));
     }
     assert_eq!(counter.apply(1, &once(session, 0, 0)), Applied::Expired);
-    assert!(matches!(counter.apply(1, &once(session, 1, 0)), Applied::Answered { is_new: false, .. }));
+    assert_matches!(counter.apply(1, &once(session, 1, 0)), Applied::Answered { is_new: false, .. });
 }
 
 #[test]
@@ -154,11 +156,11 @@ fn command_overtaken_by_4_mib_of_responses_needs_a_new_sequence_number() {
     apply(1, &Proposal::Open { lifetime: Duration::from_secs(60) });
     // Six commands of one client are under way at once; the first one finds a busy leader, and comes again.
     for number in 2..=6 {
-        assert!(matches!(apply(number, &once(LogIndex::new(1), number, 1)), Applied::Answered { .. }));
+        assert_matches!(apply(number, &once(LogIndex::new(1), number, 1)), Applied::Answered { .. });
     }
     assert_eq!(apply(7, &once(LogIndex::new(1), 1, 1)), Applied::Expired);
     let anew = apply(8, &once(LogIndex::new(1), 7, 7));
-    assert!(matches!(anew, Applied::Answered { is_new: true, .. }), "{anew:?}");
+    assert_matches!(anew, Applied::Answered { is_new: true, .. });
 }
 
 /// What the state machine learns from the log.
@@ -211,7 +213,7 @@ impl Leases {
     /// Applies the entry that a leader appends when a session ends. Returns the number of sessions that are left.
     fn pass(&mut self, millis: u64) -> usize {
         let applied = self.apply_entry(&seal_time(ClusterTime(millis)));
-        assert!(matches!(applied, Applied::Answered { is_new: false, .. }), "{applied:?}");
+        assert_matches!(applied, Applied::Answered { is_new: false, .. });
         self.sessions.count()
     }
 
@@ -244,7 +246,7 @@ fn an_empty_command_renews_a_lease_and_does_nothing_else() {
     let session = leases.open(0, 1)[0];
     let executed = leases.apply(1, &once(session, 1, 1));
     let renewed = leases.apply(9_000, &empty(session, 2, 2));
-    assert!(matches!(&renewed, Applied::Answered { answer, is_new: false, .. } if answer.is_empty()));
+    assert_matches!(&renewed, Applied::Answered { answer, is_new: false, .. } if answer.is_empty());
     let Applied::Answered { at, answer, is_new: true } = executed else { panic!("{executed:?}") };
     let again = leases.apply(9_000, &once(session, 1, 1));
     assert_eq!(again, Applied::Answered { at, answer, is_new: false }, "the answer is still stored");
@@ -300,8 +302,9 @@ fn below_level_3_sessions_expire_all_at_once_without_notification() {
     let mut sessions = Leases::at_level(LEASES - 1);
     let first = sessions.open(0, 2 * ENDED_AT_ONCE)[0];
     let executed = sessions.apply(1_000, &empty(first, 1, 1));
-    assert!(
-        matches!(executed, Applied::Answered { is_new: true, .. }),
+    assert_matches!(
+        executed,
+        Applied::Answered { is_new: true, .. },
         "an empty command is one like any other"
     );
     sessions.apply(10_000, &plain("next"));
@@ -363,7 +366,7 @@ fn client_can_end_its_session_from_level_4() {
         let mut leases = Leases::at_level(level);
         let session = leases.open(0, 1)[0];
         let ended = leases.apply(1, &empty(session, Ticket::END, 1));
-        assert!(matches!(ended, Applied::Answered { is_new: false, .. }), "{ended:?}");
+        assert_matches!(ended, Applied::Answered { is_new: false, .. });
         let (is_open, again) = (level < SESSIONS_END, leases.apply(2, &empty(session, Ticket::END, 1)));
         assert_eq!((leases.sessions.count() == 1, again != Applied::Expired), (is_open, is_open));
         assert_eq!(leases.learned.len(), usize::from(!is_open));
@@ -443,6 +446,6 @@ fn lease_without_an_owner_survives_a_restriction_and_discloses_no_answer() {
     assert_eq!(leases.pass(18_000), 1);
     assert_eq!(leases.apply_restricted(18_000, "own.client", &once(session, 1, 0)), Applied::Expired);
     let next = leases.apply_restricted(18_000, "own.client", &once(session, 3, 0));
-    assert!(matches!(next, Applied::Answered { is_new: true, .. }), "{next:?}");
+    assert_matches!(next, Applied::Answered { is_new: true, .. });
     assert_eq!(leases.apply_restricted(18_000, "other.client", &once(session, 3, 0)), Applied::Expired);
 }

@@ -1,5 +1,6 @@
 //! Writes on the runtime's thread, with a store that hangs, fails or panics there.
 
+use std::assert_matches;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;
@@ -120,10 +121,10 @@ async fn panic_during_a_read_is_reported_without_a_write() {
         disk.read(ReadId::new(id), Read { partition, from: Offset::new(0), until: Offset::new(1), bytes });
     }
     let reported = async {
-        assert!(matches!(disk.completed().await, Completion::Read(_, Ok(_))));
+        assert_matches!(disk.completed().await, Completion::Read(_, Ok(_)));
         assert!(failure(&mut disk).await.contains("panicked"));
         for expected in [2, 3].map(ReadId::new) {
-            assert!(matches!(disk.completed().await, Completion::Read(id, Err(_)) if id == expected));
+            assert_matches!(disk.completed().await, Completion::Read(id, Err(_)) if id == expected);
         }
     };
     tokio::time::timeout(Duration::from_secs(10), reported).await.unwrap();

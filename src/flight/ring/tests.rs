@@ -1,5 +1,6 @@
 //! What the ring keeps in memory, and that its recordings replay.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use super::*;
@@ -78,7 +79,7 @@ fn cluster(payloads: Payloads) -> Cluster<KeyValue, Recording> {
 fn put(cluster: &mut Cluster<KeyValue, Recording>, key: usize, length: usize) {
     let command = Command::Put { key: key.to_string().into(), value: vec![7; length].into() }.encode();
     let reply = cluster.ask(cluster.leader(), Caller::Client, Request::Propose(Proposal::Command(command)));
-    assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Done { .. });
 }
 
 /// Takes the recording, and checks that it replays. Returns the length of its file.

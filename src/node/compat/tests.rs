@@ -1,5 +1,6 @@
 //! Each carrier against the bytes that release 0.1.3 has written, in both directions.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -336,7 +337,7 @@ fn results_of_jobs_keep_their_bytes() {
     let mut golden = Golden::of("job");
     for (name, result) in job_results() {
         let decoded = input::decode(golden.check(name, &job::encode(result.clone(), id(1))), id(1));
-        assert!(matches!(&decoded, Incoming::JobDone(found) if *found == result), "{name}: {decoded:?}");
+        assert_matches!(&decoded, Incoming::JobDone(found) if *found == result, "{name}: {decoded:?}");
     }
     golden.finish();
 }
@@ -351,15 +352,10 @@ fn inputs_of_the_driver_keep_their_bytes() {
         decoded
     };
     let room = check("room-is-back", input::room_is_back(id(1), Instant::ORIGIN));
-    assert!(matches!(room, LocalInput::Store(StoreResult::RoomIsBack)), "{room:?}");
+    assert_matches!(room, LocalInput::Store(StoreResult::RoomIsBack));
     let upkeep = check("upkeep", Input::upkeep_done(id(1), UpkeepResult::Repaired(2)));
-    assert!(
-        matches!(upkeep, LocalInput::Store(StoreResult::Upkeep(UpkeepResult::Repaired(2)))),
-        "{upkeep:?}"
-    );
-    assert!(
-        matches!(check("sender", Input::sender(sender())), LocalInput::Sender(found) if *found == sender())
-    );
+    assert_matches!(upkeep, LocalInput::Store(StoreResult::Upkeep(UpkeepResult::Repaired(2))));
+    assert_matches!(check("sender", Input::sender(sender())), LocalInput::Sender(found) if *found == sender());
     golden.finish();
 }
 
@@ -386,7 +382,7 @@ fn no_caller_can_send_the_result_of_a_job_or_an_input_of_the_driver() {
             (reserved, Caller::Operator),
         ] {
             let decoded = input::decode(Input::Request { id: number, from, request: request.clone() }, id(1));
-            assert!(matches!(decoded, Incoming::Request { .. }), "{decoded:?}");
+            assert_matches!(decoded, Incoming::Request { .. });
         }
     }
 }

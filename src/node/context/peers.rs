@@ -185,6 +185,7 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
     use core::time::Duration;
 
     use crate::application::kv::KeyValue;
@@ -207,7 +208,7 @@ mod tests {
         const REMOVED: u64 = 3;
         let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
         let remove = Request::ChangeMembers(vec![Step::Remove(id(REMOVED))]);
-        assert!(matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. }));
+        assert_matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. });
         cluster.pass(Duration::from_secs(10));
         let mut cx = cluster.stop(1).core.cx;
         // The peer, the number of its address, and the node that answers there.

@@ -1,5 +1,7 @@
 //! Clusters whose state machines run off the node's task, and are slow or fail there.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 
 use super::task::{ExecutorTask, Results};
@@ -227,7 +229,7 @@ fn commands_behind_a_slow_query_stay_out_of_the_log() {
     cluster.pass(SECOND);
     send(&mut cluster, leader, command("x"));
     cluster.pass(4 * SECOND);
-    assert!(matches!(cluster.replies[..], [(_, Reply::Rejected(Rejection::Busy))]), "{:?}", cluster.replies);
+    assert_matches!(cluster.replies[..], [(_, Reply::Rejected(Rejection::Busy))]);
 }
 
 #[test]
@@ -242,7 +244,7 @@ fn a_query_on_a_frozen_copy_delays_no_command() {
     cluster.execute("b");
     assert_eq!(cluster.replies, []);
     cluster.input(leader, query.run());
-    assert!(matches!(&cluster.replies[..], [(_, Reply::Answer { answer, .. })] if answer == "a"));
+    assert_matches!(&cluster.replies[..], [(_, Reply::Answer { answer, .. })] if answer == "a");
 }
 
 #[test]
@@ -304,7 +306,7 @@ fn a_node_that_cannot_restore_a_snapshot_backs_off_and_says_why() {
 fn a_panic_while_restoring_halts_the_node() {
     let cluster = joined(Binary::PanicsAtRestore, Limits::default(), "state");
     let halt = cluster.nodes[&4].halted();
-    assert!(matches!(halt, Some(Halt::StateMachineFailed(failure)) if failure.is_restoring), "{halt:?}");
+    assert_matches!(halt, Some(Halt::StateMachineFailed(failure)) if failure.is_restoring);
 }
 
 #[test]
@@ -327,7 +329,7 @@ fn a_growing_state_raises_an_alarm_before_it_reaches_the_limit() {
     start(&mut cluster, 4, Binary::Correct);
     cluster.pass(20 * SECOND);
     let ready = cluster.nodes[&4].health().ready;
-    assert!(matches!(ready, Err(NotReady::SnapshotTooLarge { limit: 1_000_000, .. })), "{ready:?}");
+    assert_matches!(ready, Err(NotReady::SnapshotTooLarge { limit: 1_000_000, .. }));
 }
 
 #[test]
@@ -448,7 +450,7 @@ fn assert_turns_after(first: &'static str) {
             execute_slow_alarms(&mut cluster);
         }
         let (_, reply) = cluster.replies.pop().unwrap();
-        assert!(matches!(reply, Reply::Done { .. } | Reply::Answer { .. }), "{reply:?}");
+        assert_matches!(reply, Reply::Done { .. } | Reply::Answer { .. });
         assert!(cluster.now < sent + 5 * SECOND, "it has waited for more than two alarms");
         for _ in 0..5 {
             execute_slow_alarms(&mut cluster);
@@ -502,7 +504,7 @@ fn a_caller_can_wait_until_its_node_has_applied_an_index() {
     cluster.pass(SECOND / 5);
     assert_eq!(cluster.replies, []);
     execute(&mut cluster, &[follower]);
-    assert!(matches!(&cluster.replies[..], [(_, Reply::Answer { applied, .. })] if *applied >= at.index));
+    assert_matches!(&cluster.replies[..], [(_, Reply::Answer { applied, .. })] if *applied >= at.index);
 }
 
 #[test]
@@ -531,7 +533,7 @@ fn restart_of_all_nodes_does_not_delay_a_timer() {
 fn snapshot_is_not_installed_if_the_restored_state_panics_at_its_deadline() {
     let cluster = joined(Binary::PanicsAtDeadline, Limits::default(), "state");
     let node = &cluster.nodes[&4];
-    assert!(matches!(node.halted(), Some(Halt::StateMachineFailed(_))), "{:?}", node.halted());
+    assert_matches!(node.halted(), Some(Halt::StateMachineFailed(_)));
     assert_eq!(node.status().stats.snapshots_installed, 0);
 }
 

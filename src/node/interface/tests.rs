@@ -1,5 +1,6 @@
 //! The duties that a [`NodeMachine`] takes from its driver, on one node with a store in memory.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -308,9 +309,7 @@ fn scrub_is_a_task_of_the_store_and_a_failed_one_halts_the_node() {
     let mut driven = Driven::<KeyValue>::start(config, Store { fails_upkeep: true, ..Store::default() });
     driven.pass(3600 * SECOND);
     assert_eq!(driven.store.upkeeps, 1);
-    assert!(
-        matches!(driven.stops()[..], [Err(Halt::WriteFailed { reason, .. })] if reason.contains("it is broken"))
-    );
+    assert_matches!(driven.stops()[..], [Err(Halt::WriteFailed { reason, .. })] if reason.contains("it is broken"));
     assert_eq!(driven.node.deadline(), None);
     assert_eq!(driven.ask(1, Caller::Client, Request::Members), Some(Reply::Rejected(Rejection::Halted)));
     assert_eq!(driven.stops().len(), 1);
@@ -349,7 +348,7 @@ fn detached_maintenance_has_no_tasks_and_its_error_halts_the_node() {
     driven.store.fails_to_tidy = true;
     let failure = maintenance.step(&mut driven.store).unwrap_err();
     driven.input(*failure);
-    assert!(matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]));
+    assert_matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]);
     drop(driven.node.finish().run(&mut driven.store));
     assert!(!driven.store.is_finished);
 }
@@ -363,7 +362,7 @@ fn failed_maintenance_halts_the_node_and_no_queued_task_uses_the_store() {
     for result in tasks.into_iter().map(|task| task.run(&mut driven.store)).collect::<Vec<_>>() {
         driven.input(result);
     }
-    assert!(matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]));
+    assert_matches!(driven.stops()[..], [Err(Halt::WriteFailed { .. })]);
     drop(driven.node.finish().run(&mut driven.store));
     assert_eq!((driven.store.writes, driven.store.is_finished), (writes, false));
 }
@@ -373,7 +372,7 @@ fn panic_of_the_store_halts_the_node() {
     let mut driven = Driven::<KeyValue>::leading();
     driven.store.panics = true;
     assert_eq!(driven.ask(1, Caller::Client, put()), Some(Reply::Unknown));
-    assert!(matches!(driven.stops()[..], [Err(halt)] if halt.to_string().contains("out of bounds")));
+    assert_matches!(driven.stops()[..], [Err(halt)] if halt.to_string().contains("out of bounds"));
 }
 
 #[test]
@@ -405,18 +404,18 @@ fn request_has_the_rights_of_its_own_sender_and_the_driver_learns_the_policy() {
     let shop: Principal = "shop.client".parse().unwrap();
     let restrict = || Request::from(NodeRequest::ChangePolicy(Change::Restrict(shop, Vec::new())));
     assert_eq!(driven.ask(1, Caller::Client, restrict()), Some(Reply::Rejected(Rejection::Forbidden)));
-    assert!(matches!(driven.ask(2, Caller::Operator, restrict()), Some(Reply::Done { .. })));
+    assert_matches!(driven.ask(2, Caller::Operator, restrict()), Some(Reply::Done { .. }));
     assert_eq!(
         driven
             .count(|output| matches!(output, NodeOutput::Policy(policy) if policy == driven.node.policy().1)),
         1
     );
     let get = || Request::Query { query: "tea".into() };
-    assert!(matches!(
+    assert_matches!(
         driven.ask(3, Sender::new(shop, None), get()),
         Some(Reply::Rejected(Rejection::Denied(_)))
-    ));
-    assert!(matches!(driven.ask(4, Caller::Client, get()), Some(Reply::Answer { .. })));
+    );
+    assert_matches!(driven.ask(4, Caller::Client, get()), Some(Reply::Answer { .. }));
 }
 
 #[test]
@@ -520,7 +519,7 @@ fn local_state_machine_is_called_once_for_each_command_wherever_its_job_runs() {
     );
     let mut driven = Driven::new(node.unwrap(), Store::default());
     driven.pass(5 * SECOND);
-    assert!(matches!(driven.ask(1, Caller::Client, put()), Some(Reply::Done { .. })));
+    assert_matches!(driven.ask(1, Caller::Client, put()), Some(Reply::Done { .. }));
     driven.is_stuck = true;
     assert_eq!((driven.ask(2, Caller::Client, put()), count.get()), (None, 1));
     let Some(NodeOutput::Job(job)) = driven.outputs.pop() else { panic!("the command has no job") };

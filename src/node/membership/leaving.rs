@@ -79,6 +79,8 @@ impl Part for Leaving {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::application::kv::KeyValue;
     use crate::cluster_state::session::Proposal;
@@ -96,7 +98,7 @@ mod tests {
         assert_ne!(cluster.leader(), leader);
         let command = || Request::Propose(Proposal::Command("command".into()));
         let reply = cluster.ask(leader, Caller::Client, command());
-        assert!(matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. })), "{reply:?}");
+        assert_matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. }));
     }
 
     #[test]
@@ -105,7 +107,7 @@ mod tests {
         let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
         let follower = leader % 3 + 1;
         let reply = cluster.ask(follower, Caller::Client, command.clone());
-        assert!(matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. })), "{reply:?}");
+        assert_matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. }));
         cluster.stop(leader);
         let reply = cluster.ask(follower, Caller::Client, command);
         assert_eq!(reply, Reply::Rejected(Rejection::NotLeader { leader: None, address: None }));

@@ -1,5 +1,6 @@
 //! What a survivor keeps, what it forgets, and what it must not give out a second time.
 
+use core::assert_matches;
 use core::iter;
 use core::time::Duration;
 
@@ -159,7 +160,7 @@ fn survivor_serves_its_data_and_lists_no_removed_member() {
     // Node 2 understood level 1, and keeps the others from nothing any more.
     let raise = Command::SetFeatureLevel { from: 1, to: FEATURE_LEVEL };
     let raised = ask(&mut node, Proposal::Metadata(Box::new(raise)));
-    assert!(matches!(raised, Reply::Ordered { answer, .. } if *answer == Ok(Outcome::Changed)));
+    assert_matches!(raised, Reply::Ordered { answer, .. } if *answer == Ok(Outcome::Changed));
 }
 
 #[test]
@@ -188,7 +189,7 @@ fn forced_recovery_never_reuses_an_index_or_term() {
     pass_until(&mut node, leads_all);
     assert!(node.standing().unwrap().term > Term::new(term), "fencing tokens are terms");
     let opened = ask(&mut node, Proposal::Open { lifetime: Duration::from_secs(60) });
-    assert!(matches!(opened, Reply::Opened { session } if session > LogIndex::new(index)), "{opened:?}");
+    assert_matches!(opened, Reply::Opened { session } if session > LogIndex::new(index));
     assert_eq!(ask(&mut node, once()), Reply::Expired, "the log may lack what this session has done");
 }
 

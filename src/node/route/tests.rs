@@ -1,5 +1,7 @@
 //! How much a step applies, and how a node routes work that is late, refused or interrupted.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 
 use super::*;
@@ -137,7 +139,7 @@ fn snapshot_of_an_unknown_feature_level_halts_the_node_once_and_is_not_installed
     node.core.cx.config.limits.feature_level_max = 1;
     node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
-    assert!(matches!(node.halted(), Some(Halt::Outdated(_))), "{:?}", node.halted());
+    assert_matches!(node.halted(), Some(Halt::Outdated(_)));
     assert_eq!(node.core.cx.last_index(), BIRTH.index);
     assert!(node.core_mut().halts_if_outdated());
     assert_eq!(settle(&mut node), []);
@@ -278,6 +280,6 @@ fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending(
     node.core.cx.handle_raft(raft::Input::HandOver(id(2)));
     node.core_mut().end_sessions(RequestId::new(2), termination);
     let replies = replies(settle(&mut node));
-    assert!(matches!(replies[..], [(2, Reply::Rejected(_))]), "{replies:?}");
+    assert_matches!(replies[..], [(2, Reply::Rejected(_))]);
     assert_eq!(node.core.cx.access.under_way(), 0);
 }

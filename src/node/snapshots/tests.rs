@@ -1,5 +1,6 @@
 //! What a snapshot leaves in memory.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -171,7 +172,7 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
         execute(&mut node, put.clone()),
         Some(Reply::Rejected(rejection::encode(Rejection::DiskFull, 1)))
     );
-    assert!(matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. })));
+    assert_matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. }));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
     assert!(node.core.state.snapshots.deadline(&node.core.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
@@ -179,10 +180,10 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     node.core.state.snapshots.too_long = 0;
     node.core_mut().consider_snapshot();
     settle(&mut node);
-    assert!(matches!(execute(&mut node, put), Some(Reply::Done { .. })), "there was room for a snapshot");
+    assert_matches!(execute(&mut node, put), Some(Reply::Done { .. }), "there was room for a snapshot");
     node.core.state.snapshots.is_wanted = true;
     execute(&mut node, delete);
-    assert!(matches!(node.halted(), Some(Halt::SnapshotFailed { .. })), "the disk is full again");
+    assert_matches!(node.halted(), Some(Halt::SnapshotFailed { .. }), "the disk is full again");
 }
 
 #[test]

@@ -240,6 +240,8 @@ fn forget_old(written: &mut VecDeque<Written>, committed: Offset) {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     fn stamp(producer: u64, sequence: u64) -> Stamp {
@@ -281,7 +283,7 @@ mod tests {
         assert_eq!(producers.judge_fencing(stamp(64, 5), 1), Sequel::Next, "it may skip a failed batch");
         producers.add(stamp(95, 5), offset(3), 1, offset(3));
         assert_eq!(producers.judge_fencing(stamp(65, 3), 2), Sequel::Gap { expected: 6 });
-        assert!(matches!(producers.judge_fencing(stamp(64, 0), 3), Sequel::Repeats(_)));
+        assert_matches!(producers.judge_fencing(stamp(64, 0), 3), Sequel::Repeats(_));
         for other in [63, 96] {
             assert_eq!(producers.judge_fencing(stamp(other, 3), 2), Sequel::Next);
         }
@@ -292,7 +294,7 @@ mod tests {
         let mut producers = written();
         producers.truncate(offset(4));
         assert_eq!(producers.judge(stamp(7, 3), 2), Sequel::Next);
-        assert!(matches!(producers.judge(stamp(7, 0), 3), Sequel::Repeats(_)));
+        assert_matches!(producers.judge(stamp(7, 0), 3), Sequel::Repeats(_));
         producers.truncate(offset(2));
         assert_eq!(producers.judge(stamp(7, 0), 3), Sequel::Next);
         assert_eq!(producers, Producers::default());
@@ -303,8 +305,8 @@ mod tests {
         let mut producers = written();
         producers.add(stamp(7, 5), offset(6), 1, offset(6));
         assert_eq!(producers.judge(stamp(7, 0), 3), Sequel::Gap { expected: 6 });
-        assert!(matches!(producers.judge(stamp(7, 3), 2), Sequel::Repeats(_)));
-        assert!(matches!(producers.judge(stamp(7, 5), 1), Sequel::Repeats(_)));
+        assert_matches!(producers.judge(stamp(7, 3), 2), Sequel::Repeats(_));
+        assert_matches!(producers.judge(stamp(7, 5), 1), Sequel::Repeats(_));
     }
 
     #[test]
@@ -317,7 +319,7 @@ mod tests {
         assert!(producers.of.len() <= PRODUCERS_MAX);
         assert_eq!(producers.of.len(), producers.last.len());
         assert_eq!(producers.judge(stamp(0, 9), 1), Sequel::Next);
-        assert!(matches!(producers.judge(stamp(4999, 0), 1), Sequel::Repeats(_)));
-        assert!(matches!(producers.judge(stamp(7, 5000), 1), Sequel::Repeats(_)));
+        assert_matches!(producers.judge(stamp(4999, 0), 1), Sequel::Repeats(_));
+        assert_matches!(producers.judge(stamp(7, 5000), 1), Sequel::Repeats(_));
     }
 }

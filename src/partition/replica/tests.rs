@@ -1,5 +1,7 @@
 //! The rules of replication, each by its name: one replica is fed by hand, with views of real metadata.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 
 use super::io::{Acks, Answer, Batch, Fetch, FetchRefusal, Fetched};
@@ -397,7 +399,7 @@ fn logs_are_compared_by_epochs() {
     assert_eq!(ask(3, Some(2)), diverges(1, 2), "an epoch that the leader does not have");
     assert_eq!(ask(4, Some(3)), diverges(3, 3));
     assert_eq!(ask(5, None), Answer::OutOfRange { start: offset(0) });
-    assert!(matches!(ask(2, Some(1)), Answer::Matches { .. }));
+    assert_matches!(ask(2, Some(1)), Answer::Matches { .. });
 }
 
 #[test]

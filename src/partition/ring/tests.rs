@@ -1,5 +1,7 @@
 //! What a ring promises: minimal moves, whatever the order; and every small case.
 
+use core::assert_matches;
+
 use super::*;
 use crate::base::primitives::to_usize;
 
@@ -42,7 +44,7 @@ fn invalid_operation_is_rejected_and_leaves_ring_unchanged() {
     assert_eq!(ring.add_node("a"), Err(RingError::Known("a".to_owned())));
     assert_eq!(ring.add_nodes(["c", "c"].map(RingNode::new)), Err(RingError::Known("c".to_owned())));
     assert_eq!(ring.add_nodes([RingNode::new("d"), weightless]), Err(RingError::Weightless("c".to_owned())));
-    assert!(matches!(ring.add_nodes([heavy]), Err(RingError::TooManyPoints { .. })));
+    assert_matches!(ring.add_nodes([heavy]), Err(RingError::TooManyPoints { .. }));
     assert_eq!(ring.remove_node("c"), Err(RingError::Unknown("c".to_owned())));
     assert_eq!(ring, before);
 }

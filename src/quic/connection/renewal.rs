@@ -225,6 +225,8 @@ impl CertificateReloader {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::node::Caller;
     use crate::quic::connection::endpoint::{EndpointRole, open};
@@ -240,6 +242,6 @@ mod tests {
         let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
         let reloader = CertificateReloader::default();
         reloader.add(open(&environment, &own, &EndpointRole::Client).unwrap().1);
-        assert!(matches!(reloader.renew(&named.unwrap()), Err(RenewalError::OtherName { .. })));
+        assert_matches!(reloader.renew(&named.unwrap()), Err(RenewalError::OtherName { .. }));
     }
 }

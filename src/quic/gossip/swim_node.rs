@@ -496,6 +496,8 @@ fn plan(
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -504,17 +506,14 @@ mod tests {
             Identity { caller: Caller::Node(NodeId::new(1).unwrap()), cluster: "other".parse().unwrap() };
         let credentials = Some(development_authority().issue(identity).unwrap());
         let started = SwimNode::new(SwimConfig { credentials, ..SwimConfig::default() }).await;
-        assert!(matches!(started, Err(SwimNodeError::NotOurs(_))));
+        assert_matches!(started, Err(SwimNodeError::NotOurs(_)));
     }
 
     #[tokio::test]
     async fn metadata_beyond_the_limit_is_rejected() {
         let member = SwimNode::new(SwimConfig::default()).await.unwrap();
         member.set_metadata(vec![0; METADATA_MAX]).await.unwrap();
-        assert!(matches!(
-            member.set_metadata(vec![0; METADATA_MAX + 1]).await,
-            Err(SwimNodeError::Config(_))
-        ));
+        assert_matches!(member.set_metadata(vec![0; METADATA_MAX + 1]).await, Err(SwimNodeError::Config(_)));
     }
 
     #[test]

@@ -276,6 +276,8 @@ async fn say_goodbye(applicant: &JoinEndpoint) {
 #[cfg(test)]
 #[cfg(feature = "config-base")]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::application::kv::KeyValue;
     use crate::config::{NodeFolder, NodeOptions};
@@ -300,6 +302,6 @@ mod tests {
                 .await
                 .unwrap()
                 .into();
-        assert!(matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged))), "{outcome:?}");
+        assert_matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged)));
     }
 }

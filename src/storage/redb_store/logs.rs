@@ -292,6 +292,8 @@ fn sealed(topic: u64, number: u32, first: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::NodeId;
     use crate::storage::Owner;
@@ -306,7 +308,7 @@ mod tests {
         transaction.commit().unwrap();
         for from in [4, 5].map(Offset::new) {
             let read = Read { partition: partition((1, 0)), from, until: Offset::new(6), bytes: 100 };
-            assert!(matches!(store.read_batches(&read), Err(StorageError::Damaged { .. })), "{from}");
+            assert_matches!(store.read_batches(&read), Err(StorageError::Damaged { .. }), "{from}");
         }
     }
 }

@@ -503,6 +503,7 @@ fn damaged(place: &str, record: &str, reason: &str) -> StorageError {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::base::id::NodeId;
 

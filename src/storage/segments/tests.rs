@@ -1,5 +1,6 @@
 //! Logs in states that need several faults at once, or records that this version does not write.
 
+use std::assert_matches;
 use std::fs;
 
 use rustix::io::Errno;
@@ -116,10 +117,7 @@ fn content(store: &SegmentLog) -> Content {
 #[track_caller]
 fn assert_damaged(directory: &TempDir, expected: &str) {
     let error = open(directory).err();
-    assert!(
-        matches!(&error, Some(StorageError::Damaged { reason, .. }) if reason.contains(expected)),
-        "{error:?}"
-    );
+    assert_matches!(&error, Some(StorageError::Damaged { reason, .. }) if reason.contains(expected));
 }
 
 #[test]
@@ -287,9 +285,9 @@ fn salvage_fails_without_records_or_if_a_segment_cannot_be_opened() {
     let (directory, _store) = booted();
     let salvage = |prefix| Salvage::read(system_folder(&directory), &owner(), prefix).err();
     assert_eq!(salvage(""), None);
-    assert!(matches!(salvage("damaged.1."), Some(StorageError::Open { .. })));
+    assert_matches!(salvage("damaged.1."), Some(StorageError::Open { .. }));
     fs::create_dir(directory.path().join(segment_name(2))).unwrap();
-    assert!(matches!(salvage(""), Some(StorageError::Failed { .. })));
+    assert_matches!(salvage(""), Some(StorageError::Failed { .. }));
 }
 
 /// A file whose first block is lost, and whose other blocks time out.

@@ -2,6 +2,7 @@
 
 mod watch;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -142,7 +143,7 @@ async fn command_is_answered_and_shutdown_is_graceful() {
     let (handle, task) = start().await;
     let command = Command::Put { key: "k".into(), value: "v".into() }.encode();
     let reply = handle.request(Caller::Client, propose(command)).await;
-    assert!(matches!(reply, Some(Reply::Done { .. })), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Done { .. }));
     handle.shutdown().await;
     assert_eq!(task.await.expect("no panic"), Ok(()));
     assert_eq!(handle.request(Caller::Client, Request::Status).await, None, "nobody answers any more");
@@ -211,5 +212,5 @@ async fn shutdown_ends_although_the_disk_hangs() {
     let (handle, task) = start().await;
     handle.request(Caller::Client, Request::Propose(Proposal::Command("hang".into()))).await;
     handle.shutdown().await;
-    assert!(matches!(task.await, Ok(Err(DriverError::DiskHung(_)))));
+    assert_matches!(task.await, Ok(Err(DriverError::DiskHung(_))));
 }

@@ -1,5 +1,6 @@
 //! Opaque batches, searches and deletions on three real nodes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rivven_cluster::client::{ConsumeFailure, NewTopic, ProducerSettings, StartAt};
@@ -28,7 +29,7 @@ async fn opaque_batches_are_stored_unchanged_and_can_be_found_and_deleted() {
 
     let mut reader = consumer(0);
     assert_eq!(reader.next().await.expect("the plain record is read").len(), 1);
-    assert!(matches!(reader.next().await, Err(ConsumeFailure::Undecodable { format: 9, .. })));
+    assert_matches!(reader.next().await, Err(ConsumeFailure::Undecodable { format: 9, .. }));
     partitions.register_format(9, |batch| {
         let record = |value: &str| Record { key: None, value: value.to_owned().into() };
         str::from_utf8(&batch.bytes).map(|text| text.split(',').map(record).collect())
@@ -41,6 +42,6 @@ async fn opaque_batches_are_stored_unchanged_and_can_be_found_and_deleted() {
     assert_eq!(reader.offset_at(WallSeconds(u32::MAX - 1)).await, Ok(Offset::new(7)));
     assert_eq!(reader.delete_before(Offset::new(4)).await, Ok(Offset::new(3)));
     assert_eq!(reader.delete_before(Offset::new(1)).await, Ok(Offset::new(3)));
-    assert!(matches!(reader.delete_before(Offset::new(8)).await, Err(ConsumeFailure::Refused(_))));
+    assert_matches!(reader.delete_before(Offset::new(8)).await, Err(ConsumeFailure::Refused(_)));
     assert_eq!(reader.delete_before(Offset::new(7)).await, Ok(Offset::new(7)));
 }

@@ -2,6 +2,7 @@
 //!
 //! Waiting programs are counted by their keys in the map, so no test has to guess how long something takes.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -520,7 +521,7 @@ async fn leader_can_update_its_value_and_elections_are_namespaced() {
         (Ok(Some("1".into())), Ok(Some("1".into())))
     );
     let never = client.watch(Range::all(), Some(LogIndex::new(1 << 40))).await;
-    assert!(matches!(never.err(), Some(ClientError::Refused(Refusal::Compacted(_)))), "no log is so long");
+    assert_matches!(never.err(), Some(ClientError::Refused(Refusal::Compacted(_))), "no log is so long");
 }
 
 /// Without waiting for the others, a fast program would pass the next round while they are still there.

@@ -1,5 +1,6 @@
 //! A consumer deletes records only from the log to which its position refers, and a group can stop at records that are gone.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -169,6 +170,6 @@ async fn deletion_without_enough_replicas_times_out_beside_other_reads() {
         () = trickle => panic!("the deletion has no deadline"),
     };
     let reason = PartitionRequestError::NotEnoughReplicas { in_sync: 2, min_in_sync: 3 }.to_string();
-    assert!(matches!(&failure, ConsumeFailure::TooLate(why) if why.contains(&reason)), "{failure}");
+    assert_matches!(&failure, ConsumeFailure::TooLate(why) if why.contains(&reason), "{failure}");
     nodes.shutdown().await.expect("they stop");
 }

@@ -1,5 +1,6 @@
 //! Real QUIC on loopback: which peers and requests are accepted, and how broken connections recover.
 
+use std::assert_matches;
 use std::net::UdpSocket;
 
 use bytes::Bytes;
@@ -59,7 +60,7 @@ async fn node_does_not_start_with_a_certificate_of_another_identity() {
         let TestClusterError::Node { error: RaftNodeError::Launch(error), .. } = error else {
             panic!("{error}")
         };
-        assert!(matches!(error, LaunchError::OtherIdentity { .. }), "{error}");
+        assert_matches!(error, LaunchError::OtherIdentity { .. }, "{error}");
     }
 }
 
@@ -68,7 +69,7 @@ async fn client_of_another_cluster_is_rejected_on_both_sides() {
     let cluster = start(builder(1)).await;
     let stranger = client_of(&cluster, [1], &issue(cluster.authority(), "other", Caller::Client));
     let error = stranger.status(&cluster.address(1)).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Unavailable(reason) if reason.contains("other")), "{error}");
+    assert_matches!(&error, ClientError::Unavailable(reason) if reason.contains("other"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,7 +91,7 @@ async fn invalid_commands_are_rejected_with_a_reason_and_have_no_effect() {
     let cluster = start(builder(1)).await;
     let client = external(&cluster);
     let too_large = client.propose(Bytes::from(vec![0; 1024 * 1024 + 1])).await.unwrap_err();
-    assert!(matches!(too_large, ClientError::Rejected(Rejection::TooLarge { .. })), "{too_large}");
+    assert_matches!(too_large, ClientError::Rejected(Rejection::TooLarge { .. }), "{too_large}");
     assert_eq!(client.propose(Bytes::new()).await.unwrap_err(), ClientError::Rejected(Rejection::Empty));
     client.put("k", "v").await.expect("and it goes on");
 }
@@ -124,7 +125,7 @@ fn request_times_out_while_the_runtime_of_its_connection_is_idle() {
         (cluster, client)
     });
     let read = runtime().block_on(async { timeout(PATIENCE, client.get("k")).await });
-    assert!(matches!(read, Ok(Err(_))), "{read:?}");
+    assert_matches!(read, Ok(Err(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

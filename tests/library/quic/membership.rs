@@ -1,6 +1,7 @@
 //! Changes of the membership over real QUIC and real files: joining with one address, promotion, hand-over, joint
 //! changes, removal, replacement, and IDs that are never used again.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rivven_cluster::driver::DriverError;
@@ -53,7 +54,7 @@ async fn launch(
 /// Waits until a node has halted because it was removed.
 async fn assert_is_removed(cluster: &TestCluster, node: u64) {
     let ended = cluster.node(node).stopped().await;
-    assert!(matches!(ended, Err(RaftNodeError::Driver(DriverError::Halted(Halt::Removed)))), "{ended:?}");
+    assert_matches!(ended, Err(RaftNodeError::Driver(DriverError::Halted(Halt::Removed))));
 }
 
 /// Waits until these are the voters and learners.
@@ -79,7 +80,7 @@ async fn node_joins_through_one_address_as_a_learner_and_becomes_a_voter() {
     let members = until(&operator, &[1, 2, 3, 4], &[]).await;
     let newcomer = members.members.iter().find(|member| member.node == id(4)).expect("a member");
     assert_eq!(newcomer.address.as_ref(), Some(&cluster.address(4)));
-    assert!(matches!(status(cluster.node(4)).await.formation, FormationState::Joined { .. }));
+    assert_matches!(status(cluster.node(4)).await.formation, FormationState::Joined { .. });
     // It knows all members, and continues although the member that it knew first is down.
     cluster.stop(2).await.expect("it stops");
     cluster.stop(4).await.expect("it stops");
@@ -110,10 +111,10 @@ async fn operator_adds_promotes_transfers_leadership_and_removes() {
     // The removed node notices it, and stops.
     assert_is_removed(&cluster, goes).await;
     // Its ID is never accepted again, neither on its old disk nor when an operator adds it.
-    assert!(matches!(
+    assert_matches!(
         launch(&mut cluster, goes, [1], true).await,
         Err(TestClusterError::Node { error: RaftNodeError::Launch(LaunchError::Start(_)), .. })
-    ));
+    );
     let again = operator.add_member(id(goes), cluster.address(goes), true).await;
     let dead = Rejection::Change(ChangeError::Removed(id(goes)));
     assert_eq!(again, Err(ClientError::Rejected(dead)));
@@ -191,7 +192,7 @@ async fn standby_replaces_a_voter_that_stays_unreachable() {
     cluster.stop(dies).await.expect("it stops");
     let members = until(&operator, &[3 - dies, 3, 5], &[]).await;
     assert_eq!(members.removed, [id(dies)]);
-    assert!(matches!(launch(&mut cluster, dies, [3], true).await, Ok(())), "it does not know yet");
+    assert_matches!(launch(&mut cluster, dies, [3], true).await, Ok(()), "it does not know yet");
     assert_is_removed(&cluster, dies).await;
 }
 

@@ -1,6 +1,7 @@
 //! `PartitionManager` with three nodes in one process: its copy of the metadata stays current although leaders change
 //! and nodes stop.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rivven_cluster::node::Rejection;
@@ -55,11 +56,11 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
     assert_eq!(two.route("payments", RouteBy::Key(b"")), Err(unknown.clone()));
     assert_eq!(one.delete_topic("payments").await, Err(unknown));
     let beyond = two.route("orders", RouteBy::Partition(12));
-    assert!(matches!(beyond, Err(PartitionError::PartitionUnknown { partitions: 12, .. })), "{beyond:?}");
+    assert_matches!(beyond, Err(PartitionError::PartitionUnknown { partitions: 12, .. }));
     let wrong = one.create_topic(NewTopic::new("no name", 1)).await;
     assert_eq!(wrong, Err(Refusal::TopicName("no name".to_owned()).into()));
     let many = one.create_topic(NewTopic { replicas: Some(4), ..NewTopic::new("wide", 1) }).await;
-    assert!(matches!(many, Err(PartitionError::Assign(_))), "{many:?}");
+    assert_matches!(many, Err(PartitionError::Assign(_)));
     let forbidden = one.set_draining(id(2), true).await;
     assert_eq!(forbidden, Err(ClientError::Rejected(Rejection::Forbidden).into()));
 

@@ -1,6 +1,7 @@
 //! Producers and consumers with three nodes in one process: each record is there once, although leaders change and
 //! nodes stop.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,18 +123,12 @@ async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
     let unknown = PartitionError::TopicUnknown("payments".to_owned());
     assert_eq!(failed, Err(ProduceFailure::Partition(unknown)));
     let failed = producer.send_to(7, record("lost".to_owned())).await;
-    assert!(
-        matches!(
-            failed,
-            Err(ProduceFailure::Partition(PartitionError::PartitionUnknown { partitions: 1, .. }))
-        ),
-        "{failed:?}"
+    assert_matches!(
+        failed,
+        Err(ProduceFailure::Partition(PartitionError::PartitionUnknown { partitions: 1, .. }))
     );
     let failed = producer.send(record("x".repeat(2 * 1024 * 1024))).await;
-    assert!(
-        matches!(failed, Err(ProduceFailure::Refused(PartitionRequestError::TooLarge { .. }))),
-        "{failed:?}"
-    );
+    assert_matches!(failed, Err(ProduceFailure::Refused(PartitionRequestError::TooLarge { .. })));
 
     // An offset beyond the end is rejected, and the consumer continues from another one.
     let mut consumer = Consumer::new(partitions.clone(), "orders", 0, StartAt::Offset(Offset::new(99)));
@@ -219,10 +214,8 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     let strict = Producer::new(partitions.clone(), "strict", settings);
     let failed = strict.send(record("three are not there".to_owned())).await;
     let reason = PartitionRequestError::NotEnoughReplicas { in_sync: 2, min_in_sync: 3 }.to_string();
-    assert!(
-        matches!(&failed, Err(ProduceFailure::TooLate(why)) if why.contains(&reason)),
-        "it is tried until there is no time left: {failed:?}"
-    );
+    assert_matches!(&failed, Err(ProduceFailure::TooLate(why)) if why.contains(&reason),
+        "it is tried until there is no time left: {failed:?}");
     let mut nothing = Consumer::new(partitions.clone(), "strict", 0, StartAt::Earliest);
     assert_eq!(nothing.offsets().await.expect("it is led").end, Offset::new(0));
     nodes.shutdown().await.expect("they stop");
@@ -254,7 +247,7 @@ async fn records_avoid_a_partition_without_a_leader_and_are_never_unknown_there(
         tokio::time::sleep(Duration::from_millis(40)).await;
     }
     for sent in sends.join_all().await {
-        assert!(matches!(sent, Err(ProduceFailure::TooLate(_))), "{sent:?}");
+        assert_matches!(sent, Err(ProduceFailure::TooLate(_)));
     }
     nodes.shutdown().await.expect("they stop");
 }

@@ -1,6 +1,7 @@
 //! Members with damaged disks. Records are repaired in place. A store whose Raft state is damaged is quarantined, and its
 //! node joins again.
 
+use std::assert_matches;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -76,14 +77,14 @@ async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
         })
     };
     let status = until(cluster.node(3), is_whole).await;
-    assert!(matches!(status.formation, FormationState::Joined { .. }), "{status:?}");
+    assert_matches!(status.formation, FormationState::Joined { .. }, "{status:?}");
     assert!(
         names(&cluster.data_dir(3)).contains(&"damaged.1.log-0000000000000001".to_owned()),
         "nothing is deleted"
     );
     let stale = Request::QueryStale { query: "key 7".into() };
     let answer = cluster.node(3).handle().request(Caller::Operator, stale).await;
-    assert!(matches!(&answer, Some(Reply::Answer { answer, .. }) if answer.len() > 500), "{answer:?}");
+    assert_matches!(&answer, Some(Reply::Answer { answer, .. }) if answer.len() > 500);
     // It is a full voter again: the cluster works with it while another voter is down.
     cluster.stop(1).await.expect("it stops");
     client.put("after", "repair").await.expect("two of three are up");

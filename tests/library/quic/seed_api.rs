@@ -1,5 +1,6 @@
 //! The names in the system's public description work as they are written there.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -85,11 +86,11 @@ async fn node_without_an_address_listens_at_the_base_port_plus_its_id_and_can_ho
 async fn invalid_configurations_are_rejected_with_a_reason() {
     let start = |config: RaftConfig| async { RaftNode::new(config).await.unwrap_err() };
     let zero = start(RaftConfig { node_id: 0, ..RaftConfig::default() }).await;
-    assert!(matches!(zero, RaftNodeError::NodeIdZero));
+    assert_matches!(zero, RaftNodeError::NodeIdZero);
     let own = start(RaftConfig { peers: vec![1, 2], ..RaftConfig::default() }).await;
-    assert!(matches!(own, RaftNodeError::PeerTwice(1)));
+    assert_matches!(own, RaftNodeError::PeerTwice(1));
     let port = start(RaftConfig { base_port: 65_535, ..RaftConfig::default() }).await;
-    assert!(matches!(port, RaftNodeError::Port { node: 1, .. }));
+    assert_matches!(port, RaftNodeError::Port { node: 1, .. });
     let timing = start(RaftConfig { heartbeat_interval_ms: 400, ..RaftConfig::default() }).await;
     assert!(timing.to_string().contains("two heartbeats"), "{timing}");
     let name = start(RaftConfig { cluster: "No Such".to_owned(), ..RaftConfig::default() }).await;

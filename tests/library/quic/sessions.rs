@@ -1,5 +1,6 @@
 //! Sessions and long answers over real QUIC: commands are executed once, and answers that are too long are rejected.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -105,6 +106,6 @@ async fn oversized_response_fails_immediately_with_its_length_and_the_limit() {
     }
     assert_eq!(OVERSIZED_QUERIES.load(Ordering::Relaxed), 1, "the client does not ask again");
     let too_long = client.query(Bytes::from(vec![0; 5 * MIB])).await.expect_err("no node takes it");
-    assert!(matches!(too_long, ClientError::Rejected(_)), "{too_long}");
+    assert_matches!(too_long, ClientError::Rejected(_), "{too_long}");
     ask(1).await.expect("and it goes on");
 }

@@ -1,5 +1,6 @@
 //! What a graceful shutdown finishes, and what is left of the objects of its client.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -229,7 +230,7 @@ async fn call_with_several_requests_completes_or_is_unknown() {
     let (own, others) = (client.lease(HOUR).await.unwrap(), other.lease(HOUR).await.unwrap());
     let (guard, _stays) = tokio::try_join!(own.barrier("round", 2), others.barrier("round", 2)).unwrap();
     let (left, ()) = tokio::join!(biased; guard.leave(), client.shutdown());
-    assert!(matches!(left, Err(ClientError::Unknown(_))), "{left:?}");
+    assert_matches!(left, Err(ClientError::Unknown(_)));
     nodes.shutdown().await.expect("they stop");
 }
 

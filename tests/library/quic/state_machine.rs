@@ -1,5 +1,6 @@
 //! State machines of one's own over real connections: typed commands, the map beside them, and clusters without it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rivven_cluster::client::ClientError;
@@ -158,7 +159,7 @@ async fn requested_snapshot_fails_if_the_state_cannot_be_decoded() {
     let node = start(|| Typed::new(List::default())).await;
     node.client().typed::<List>().apply(&7).await.unwrap();
     let address = node.status().await.unwrap().address;
-    assert!(matches!(node.client().snapshot(&address).await, Err(ClientError::StateUnreadable(_))));
+    assert_matches!(node.client().snapshot(&address).await, Err(ClientError::StateUnreadable(_)));
     assert!(node.client().health(&address).await.unwrap().unwrap().unreadable_state.is_some());
     node.shutdown().await.unwrap();
 }

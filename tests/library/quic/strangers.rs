@@ -2,6 +2,7 @@
 //!
 //! Each test runs on one thread, and has its own counters.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -190,7 +191,7 @@ async fn peer_that_opens_ten_thousand_streams_gets_six_at_a_time() {
     cluster.goes_on().await;
     drop(open);
     let opened = timeout(PATIENCE, waiting.join_next()).await.expect("there is room again");
-    assert!(matches!(opened, Some(Ok(Ok(())))), "{opened:?}");
+    assert_matches!(opened, Some(Ok(Ok(()))));
     cluster.goes_on().await;
 }
 
@@ -530,7 +531,7 @@ async fn certificates_are_reloaded_without_a_restart() {
         .certificate_reloader()
         .renew(&issue(&new, "test", Caller::Node(node(2))))
         .unwrap_err();
-    assert!(matches!(wrong, RenewalError::OtherIdentity { .. }), "{wrong}");
+    assert_matches!(wrong, RenewalError::OtherIdentity { .. }, "{wrong}");
     cluster.goes_on().await;
 
     cluster
@@ -557,7 +558,7 @@ async fn invalid_credentials_do_not_replace_valid_ones() {
     // The files contain the new certificate, but still the old authority.
     let half = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("each is sound");
     let refused = cluster.nodes.node(1).certificate_reloader().renew(&half).unwrap_err();
-    assert!(matches!(refused, RenewalError::Endpoint(_)), "{refused}");
+    assert_matches!(refused, RenewalError::Endpoint(_), "{refused}");
     assert_eq!(cluster.count("rivven_certificates_renewed_total", ""), 0);
     let client = client_of(&cluster.nodes, [1], &issue(cluster.nodes.authority(), "test", Caller::Client));
     assert_eq!(client.get("k").await.expect("those of before are in use"), Some("v".into()));

@@ -1,5 +1,6 @@
 //! What a `TestCluster` promises to the tests of applications. These tests use its own settings.
 
+use std::assert_matches;
 use std::error::Error;
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -111,7 +112,7 @@ async fn isolation_outlasts_a_restart_and_includes_all_clients_of_the_node() -> 
     cluster.restart(3).await?;
     for client in [cluster.client(3).clone(), cluster.node(3).operator_client().await?] {
         let status = client.with_timeout(Duration::from_secs(1)).status(&cluster.address(1)).await;
-        assert!(matches!(status, Err(ClientError::Unavailable(_))), "{status:?}");
+        assert_matches!(status, Err(ClientError::Unavailable(_)));
     }
     Ok(())
 }
@@ -217,7 +218,7 @@ async fn directory_is_deleted_with_the_cluster() -> Outcome {
 #[tokio::test(start_paused = true)]
 async fn paused_clock_is_refused() {
     let error = TestCluster::start(1, KeyValue::default).await.unwrap_err();
-    assert!(matches!(error, TestClusterError::PausedClock), "{error}");
+    assert_matches!(error, TestClusterError::PausedClock, "{error}");
 }
 
 #[tokio::test]
@@ -228,5 +229,5 @@ async fn invalid_settings_are_refused_with_a_reason() {
     }
     let builder = TestCluster::builder(2).configure(|config| config.timing.heartbeat_interval = HOUR);
     let error = builder.start(|_| KeyValue::default()).await.unwrap_err();
-    assert!(matches!(error, TestClusterError::Node { id: 1, .. }), "{error}");
+    assert_matches!(error, TestClusterError::Node { id: 1, .. }, "{error}");
 }

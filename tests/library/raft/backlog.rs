@@ -1,5 +1,6 @@
 //! A log of hundreds of thousands of entries: each step processes a bounded part of it.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -109,16 +110,14 @@ fn unacknowledged_entries_are_resent_only_if_they_were_lost() {
         leader.receive(3, 2, alive(b"a read"));
     }
     let asked = leader.take_sent();
-    assert!(
-        matches!(&asked[..], [Message { body: Body::Append { previous, entries, .. }, .. }]
-        if previous.index == known && entries.is_empty()),
-        "one question, and not one for each read: {asked:?}"
-    );
+    assert_matches!(&asked[..], [Message { body: Body::Append { previous, entries, .. }, .. }]
+        if previous.index == known && entries.is_empty(),
+        "one question, and not one for each read: {asked:?}");
 
     leader.receive(3, 2, accepted(known));
     assert_eq!(entries(&leader.take_sent()), 100, "what went before the question did not arrive");
     leader.receive(3, 2, accepted(last));
-    assert!(matches!(leader.take_sent()[..], [Message { body: Body::Heartbeat { .. }, .. }]), "the commit");
+    assert_matches!(leader.take_sent()[..], [Message { body: Body::Heartbeat { .. }, .. }], "the commit");
     leader.receive(3, 2, alive(b""));
     assert_eq!(leader.take_sent(), [], "it has all");
 }

@@ -3,6 +3,8 @@
 //!
 //! Without the guards, most of these messages would make raft-rs panic or accept false claims.
 
+use core::assert_matches;
+
 use crate::support::{Group, Member, at, entry, newborn, node, with_log};
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, Term};
@@ -353,7 +355,7 @@ fn proposals_at_a_follower_never_reach_raft_rs_which_would_forward_them() {
     member.persist();
     member.take_sent();
     member.propose(2);
-    assert!(matches!(member.others.last(), Some(Output::Declined { ids, .. }) if ids.len() == 2));
+    assert_matches!(member.others.last(), Some(Output::Declined { ids, .. }) if ids.len() == 2);
     assert_eq!(member.take_sent(), []);
 }
 

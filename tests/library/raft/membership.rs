@@ -1,6 +1,7 @@
 //! Changes of the membership (Raft §6; Raft thesis §4): when one may begin, when it takes effect, and which leader
 //! steps down.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use crate::support::{Group, Member, newborn, node};
@@ -219,10 +220,8 @@ fn removed_node_restarts_from_a_snapshot_that_excludes_it() {
     member.receive(2, 2, Body::Vote(ballot));
     member.persist();
     let votes = member.take_sent();
-    assert!(
-        matches!(&votes[..], [vote] if matches!(&vote.body, Body::VoteResponse(verdict) if verdict.granted)),
-        "others may need its vote: {votes:?}"
-    );
+    assert_matches!(&votes[..], [vote] if matches!(&vote.body, Body::VoteResponse(verdict) if verdict.granted),
+        "others may need its vote: {votes:?}");
 }
 
 #[test]

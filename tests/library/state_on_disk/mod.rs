@@ -10,6 +10,7 @@ mod typed;
 mod unwritten;
 mod voters;
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -168,7 +169,7 @@ impl Nodes {
 
     fn put(&mut self, key: u64, bytes: usize) {
         let reply = self.try_put(key, bytes);
-        assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+        assert_matches!(reply, Reply::Done { .. });
     }
 
     /// Leaves a node with one command in its snapshot, and one after it.
@@ -192,7 +193,7 @@ impl Nodes {
             .request(Caller::Client, Request::Propose(Proposal::Command(codec::encode(&put).into())));
         self.cluster.input(self.cluster.leader(), put);
         self.cluster.pass(SECOND / 20);
-        assert!(matches!(self.cluster.replies.pop(), Some((_, Reply::Done { .. }))));
+        assert_matches!(self.cluster.replies.pop(), Some((_, Reply::Done { .. })));
         let stopped = self.cluster.stop(follower).indexes().unwrap();
         assert!(stopped.commit < stopped.last);
         self.cluster.loses = Box::new(|_, _| false);
@@ -258,7 +259,7 @@ fn copy_ends_under_writes_and_is_not_repeated_after_a_restart_or_a_new_leader() 
     }
     let before = nodes.fetched(follower).unwrap();
     assert!((5 * RATE..=16 * RATE).contains(&before), "{before} bytes in 15 s");
-    assert!(matches!(nodes.cluster.nodes[&follower].health().ready, Err(NotReady::FetchingState { .. })));
+    assert_matches!(nodes.cluster.nodes[&follower].health().ready, Err(NotReady::FetchingState { .. }));
     assert_eq!(nodes.length_at(follower, 0), Err(Reply::Rejected(Rejection::Busy)));
     drop(nodes.cluster.stop(follower));
     nodes.start(follower, "empty").unwrap();
@@ -472,9 +473,7 @@ fn driver_that_does_not_offload_halts_with_the_reason() {
     let mut cluster = Cluster::new(1, Limits::default(), ());
     cluster.start(1, stored).unwrap();
     cluster.step(1, |_, _| {});
-    assert!(
-        matches!(cluster.nodes[&1].halted(), Some(Halt::DatabaseFailed { reason }) if reason.contains("offload"))
-    );
+    assert_matches!(cluster.nodes[&1].halted(), Some(Halt::DatabaseFailed { reason }) if reason.contains("offload"));
 }
 
 /// The example has written the backup, after `put tea green` and `add cups 2`.
@@ -485,10 +484,10 @@ fn backup_of_format_2_is_restored_and_needs_its_database() {
         SegmentStorage::open(SystemFolder::claim(&folder.path().join("data")).unwrap(), &owner, 1).unwrap()
     };
     let backup = || Backup::open(&include_bytes!("../../released/disk-store.backup")[..], &owner).unwrap();
-    assert!(matches!(backup().restore(&mut open()), Err(BackupError::NeedsDatabase)));
+    assert_matches!(backup().restore(&mut open()), Err(BackupError::NeedsDatabase));
     let mut stored = Stored::open(store(&folder, "1")).unwrap();
     backup().with_database(&stored).restore(&mut open()).unwrap();
-    assert!(matches!(back_up(&mut open(), &owner, &mut Vec::new()), Err(BackupError::NeedsDatabase)));
+    assert_matches!(back_up(&mut open(), &owner, &mut Vec::new()), Err(BackupError::NeedsDatabase));
     let durable = open().recover().unwrap();
     assert_eq!(verify_database(&durable, &mut stored).unwrap(), 13);
     drop(stored);
@@ -502,5 +501,5 @@ fn backup_of_format_2_is_restored_and_needs_its_database() {
     nodes.start(1, "1").unwrap();
     nodes.cluster.pass(5 * SECOND);
     let reply = nodes.cluster.ask(1, Caller::Client, Request::Query { query: Bytes::from("cups") });
-    assert!(matches!(&reply, Reply::Answer { answer, .. } if answer == "2"), "{reply:?}");
+    assert_matches!(&reply, Reply::Answer { answer, .. } if answer == "2");
 }

@@ -1,5 +1,6 @@
 //! Backups: a restored node has all the data, and incomplete or damaged backups are rejected.
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -160,7 +161,7 @@ fn truncated_or_corrupt_backup_is_rejected() {
         let place = step * (file.len() - 1) / 60;
         let to = tempfile::tempdir().unwrap();
         let short = restore(&file[..place], to.path());
-        assert!(matches!(short, Err(BackupError::NoBackup | BackupError::Damaged(_))), "{place}: {short:?}");
+        assert_matches!(short, Err(BackupError::NoBackup | BackupError::Damaged(_)), "{place}: {short:?}");
         let mut changed = file.clone();
         changed[place] ^= 4;
         let to = tempfile::tempdir().unwrap();
@@ -179,7 +180,7 @@ fn backup_with_a_later_format_another_owner_or_a_non_member_is_rejected() {
     fill(from.path());
     let (mut file, _) = backed_up(from.path());
     let other = Backup::open(&file[..], &owner(2)).map(|_| ()).unwrap_err();
-    assert!(matches!(other, BackupError::OtherOwner { .. }), "{other}");
+    assert_matches!(other, BackupError::OtherOwner { .. }, "{other}");
     file[8..12].copy_from_slice(&(BACKUP_FORMAT + 4).to_le_bytes());
     let later = Backup::open(&file[..], &owner(1)).map(|_| ()).unwrap_err();
     assert_eq!(
@@ -188,7 +189,7 @@ fn backup_with_a_later_format_another_owner_or_a_non_member_is_rejected() {
     );
     let empty = tempfile::tempdir().unwrap();
     let nobody = back_up(&mut open(empty.path()), &owner(1), &mut Vec::new()).unwrap_err();
-    assert!(matches!(nobody, BackupError::Start(StartError::NoMember)), "{nobody}");
+    assert_matches!(nobody, BackupError::Start(StartError::NoMember), "{nobody}");
 }
 
 /// Restores a backup to a data folder, as the `restore` command does.
@@ -223,7 +224,7 @@ fn backup_is_restored_to_any_valid_data_directory() {
         restore_in_place(&file, &place).unwrap();
         has_everything(&place);
         let again = restore_in_place(&file, &place).unwrap_err();
-        assert!(matches!(again, BackupError::NotEmpty { .. }), "{again}");
+        assert_matches!(again, BackupError::NotEmpty { .. }, "{again}");
     }
 }
 
@@ -238,7 +239,7 @@ fn partial_restore_does_not_start_and_can_be_retried() {
     std::fs::write(to.join("restore.begun"), "").unwrap();
     let open = |folder| SegmentStorage::open(folder, &owner(1), 7);
     let refused = open_or_quarantine(&SystemFolder::claim(&to).unwrap(), open).map(|_| ()).unwrap_err();
-    assert!(matches!(refused, StorageError::Unfinished { .. }), "{refused}");
+    assert_matches!(refused, StorageError::Unfinished { .. }, "{refused}");
     restore_in_place(&file, &to).unwrap();
     has_everything(&to);
 }
@@ -250,10 +251,10 @@ fn failed_restore_does_not_start_and_can_be_retried() {
     fill(&from);
     let (file, _) = backed_up(&from);
     let failed = restore_in_place(&file[..file.len() - 20], &to).unwrap_err();
-    assert!(matches!(failed, BackupError::Damaged(_)), "{failed}");
+    assert_matches!(failed, BackupError::Damaged(_), "{failed}");
     let open = |folder| SegmentStorage::open(folder, &owner(1), 7);
     let refused = open_or_quarantine(&SystemFolder::claim(&to).unwrap(), open).map(|_| ()).unwrap_err();
-    assert!(matches!(refused, StorageError::Unfinished { .. }), "{refused}");
+    assert_matches!(refused, StorageError::Unfinished { .. }, "{refused}");
     restore_in_place(&file, &to).unwrap();
     has_everything(&to);
 }
@@ -266,7 +267,7 @@ fn restore_to_a_full_disk_leaves_its_marker() {
     let folder = SystemFolder::claim(&places.path().join("to")).unwrap();
     let full = StorageError::Failed { place: "to".to_owned(), reason: "no space left".to_owned() };
     Backup::open(&file[..], &owner(1)).unwrap().restore_to(&folder, |_| Err(full)).unwrap_err();
-    assert!(matches!(check_restored(&folder), Err(StorageError::Unfinished { .. })));
+    assert_matches!(check_restored(&folder), Err(StorageError::Unfinished { .. }));
 }
 
 #[test]
@@ -276,7 +277,7 @@ fn node_file_does_not_start_after_a_failed_restore_until_it_is_abandoned() {
     folder.found(&cluster, &"127.0.0.1:9093".parse().unwrap(), &NodeOptions::default()).unwrap();
     let file = NodeFile::read(&folder.file()).unwrap();
     file.restore(KeyValue::default(), &place.path().join("missing")).unwrap_err();
-    assert!(matches!(file.data_state(&cluster), DataState::Unusable(_)));
+    assert_matches!(file.data_state(&cluster), DataState::Unusable(_));
     assert!(file.abandon_restore().unwrap());
     assert_eq!(file.data_state(&cluster), DataState::Empty);
     assert!(!file.has_lost_its_data());
@@ -295,12 +296,12 @@ fn backup_file_appears_only_when_it_is_complete() {
             .count()
     };
     let failed = write_file(&mut open(&places.path().join("empty")), &owner(1), &out).unwrap_err();
-    assert!(matches!(failed, BackupError::Start(StartError::NoMember)), "{failed}");
+    assert_matches!(failed, BackupError::Start(StartError::NoMember), "{failed}");
     assert_eq!(names(), 1, "nothing but the empty folder");
     let contents = write_file(&mut open(&data), &owner(1), &out).unwrap();
     assert_eq!((contents.last, names()), (LogIndex::new(4), 2));
     let refused = write_file(&mut open(&data), &owner(1), &out).unwrap_err();
-    assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
+    assert_matches!(refused, BackupError::Exists(_), "{refused}");
 }
 
 #[test]
@@ -312,7 +313,7 @@ fn two_backups_never_write_the_same_file() {
     let mut first = BackupFile::create(&out).unwrap();
     first.write_all(b"first").and_then(|()| first.flush()).unwrap();
     assert!(matches!(BackupFile::create(&out), Err(BackupError::InProgress(_))));
-    assert!(matches!(write_file(&mut open(&data), &owner(1), &out), Err(BackupError::InProgress(_))));
+    assert_matches!(write_file(&mut open(&data), &owner(1), &out), Err(BackupError::InProgress(_)));
     first.finish().unwrap();
     assert_eq!(std::fs::read(&out).unwrap(), b"first");
 }

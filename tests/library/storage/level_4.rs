@@ -4,6 +4,7 @@
 //! A single node set the key `limit` twice, before any transaction. Then a client took the lock `job`, and another one overwrote
 //! its key. Level 5 executes both differently. The log also has the hashes of the answers and of the state that the node computed.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use rivven_cluster::driver::{Owner, SegmentStorage, Storage, SystemFolder};
@@ -63,6 +64,6 @@ fn level_5_semantics_apply_after_the_level_is_raised() {
         Proposal::Metadata(Box::new(metadata::Command::SetFeatureLevel { from: 4, to: FEATURE_LEVEL }));
     // The first attempt makes the node register the level that it supports now.
     let replies = [(); 2].map(|()| cluster.ask(1, Caller::Operator, Request::Propose(raise.clone())));
-    assert!(matches!(&replies[1], Reply::Ordered { answer, .. } if answer.is_ok()), "{replies:?}");
+    assert_matches!(&replies[1], Reply::Ordered { answer, .. } if answer.is_ok(), "{replies:?}");
     assert_eq!(overwrite(&mut cluster), Some(LogIndex::new(13)));
 }

@@ -8,6 +8,7 @@ mod previous;
 mod released;
 mod segments;
 
+use std::assert_matches;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -129,7 +130,7 @@ fn redb_store_does_not_roll_back_past_a_corrupt_batch() {
         match opened(&damaged) {
             Ok(found) => assert_eq!(found, hard_state(6, 0), "byte {place}"),
             Err(error) => {
-                assert!(matches!(error, StorageError::Damaged { .. }), "byte {place}: {error}");
+                assert_matches!(error, StorageError::Damaged { .. }, "byte {place}: {error}");
                 refused += 1;
             }
         }
@@ -235,7 +236,7 @@ fn record_at_the_wrong_index_is_detected() {
         transaction.commit().unwrap();
     }
     let error = open(folder.path()).unwrap().recover().unwrap_err();
-    assert!(matches!(&error, StorageError::Damaged { record, .. } if record == "log entry 3"), "{error}");
+    assert_matches!(&error, StorageError::Damaged { record, .. } if record == "log entry 3", "{error}");
 }
 
 #[test]
@@ -256,7 +257,7 @@ fn different_format_is_rejected() {
         transaction.commit().unwrap();
     }
     let Err(error) = open(folder.path()) else { panic!("it opened") };
-    assert!(matches!(error, StorageError::Format { found: 9, supported: 5, .. }), "{error}");
+    assert_matches!(error, StorageError::Format { found: 9, supported: 5, .. }, "{error}");
 }
 
 #[test]
@@ -388,7 +389,7 @@ fn start_on(durable: Durable) -> Result<Node<rivven_cluster::kv::KeyValue>, Star
 fn log_that_ends_before_its_commit_index_fails_startup_with_instructions() {
     let durable = Durable { hard_state: hard_state(2, 9), entries: vec![entry(2, 2)], ..formed(3) };
     let error = start_on(durable).unwrap_err();
-    assert!(matches!(error, StartError::Recovery(RecoveryError::EndsBelowCommit { .. })));
+    assert_matches!(error, StartError::Recovery(RecoveryError::EndsBelowCommit { .. }));
     let text = error.to_string();
     assert!(
         text.contains("ends at index 2") && text.contains("index 9") && text.contains("check it"),

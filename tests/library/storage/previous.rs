@@ -1,6 +1,7 @@
 //! A data folder of an earlier build, from before there were feature levels: it opens with all its data, and a node
 //! starts on it and continues. `tests/previous` has its files, without the zeros at the end of the log.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -147,6 +148,6 @@ fn directory_of_a_later_build_is_rejected_with_a_reason() {
         log[40..44].copy_from_slice(&checksum.to_le_bytes());
     });
     let refused = open(folder.path()).map(|_| ()).unwrap_err();
-    assert!(matches!(refused, StorageError::Format { found: 5, supported: 4, .. }), "{refused}");
+    assert_matches!(refused, StorageError::Format { found: 5, supported: 4, .. }, "{refused}");
     assert!(refused.to_string().contains("use the build that wrote it"), "{refused}");
 }

@@ -153,6 +153,8 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::cluster::checkers::{Rule, Violation};
     use crate::cluster::scenario::WorldKind;
@@ -192,7 +194,7 @@ mod tests {
 
     #[test]
     fn malformed_shard_file_or_different_format_is_rejected() {
-        assert!(matches!(Shard::parse("{}"), Err(ShardError::Malformed(_))));
+        assert_matches!(Shard::parse("{}"), Err(ShardError::Malformed(_)));
         let text =
             shard(1).to_text().replace(&format!("\"trace_format\": {TRACE_FORMAT}"), "\"trace_format\": 1");
         assert_eq!(Shard::parse(&text).unwrap_err(), ShardError::Format(1));

@@ -1,5 +1,6 @@
 //! What the hosts of a simulation do to an application.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -254,7 +255,7 @@ fn process_restarts_its_node_and_acts_as_an_operator() {
                 assert_eq!(operator.transfer_leadership(leader).await, Ok(leader));
             }
             let nowhere = operator.status(&"example.com:9093".parse()?).await;
-            assert!(matches!(nowhere, Err(ClientError::Unavailable(_))), "{nowhere:?}");
+            assert_matches!(nowhere, Err(ClientError::Unavailable(_)));
             flag.update(|flag| *flag = true);
             Ok(node.stopped().await?)
         });

@@ -1,5 +1,6 @@
 //! Nodes whose binaries execute the same commands differently.
 
+use core::assert_matches;
 use core::cell::Cell;
 
 use bytes::Bytes;
@@ -76,7 +77,7 @@ fn divergence_during_replay_is_reported_immediately() {
 #[test]
 fn divergent_state_is_detected_despite_equal_answers() {
     let found = after_a_correction(true);
-    assert!(matches!(&found[..], [(3, Difference { after: None, .. })]), "{found:?}");
+    assert_matches!(&found[..], [(3, Difference { after: None, .. })]);
 }
 
 #[test]

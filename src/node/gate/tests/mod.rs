@@ -1,5 +1,7 @@
 //! The gate by hand: what waits for what, and in which order it leaves.
 
+use core::assert_matches;
+
 use super::*;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::machine::Machine;
@@ -176,7 +178,7 @@ fn failed_write_halts_node_and_releases_no_message() {
     let Some(Output::Write(batch)) = node.poll() else { panic!("the boot number is written first") };
     node.handle(now, Input::WriteFailed { id: batch.id, reason: "no space".to_owned() });
     let left: Vec<Output> = core::iter::from_fn(|| node.poll()).collect();
-    assert!(matches!(&left[..], [Output::Event(crate::node::Event::Halted { .. })]), "{left:?}");
+    assert_matches!(&left[..], [Output::Event(crate::node::Event::Halted { .. })]);
     assert!(node.halted().unwrap().to_string().contains("no space"));
     assert_eq!(node.deadline(), None);
 }
@@ -204,5 +206,5 @@ fn node_with_stalled_disk_sends_nothing_and_drops_messages() {
     assert_eq!(node.status().stats.held, 0);
     node.handle(later, Input::Written(batch.id));
     node.handle(later, heartbeat());
-    assert!(matches!(node.poll(), Some(Output::Event(_) | Output::Send { .. })), "and it hears again");
+    assert_matches!(node.poll(), Some(Output::Event(_) | Output::Send { .. }), "and it hears again");
 }

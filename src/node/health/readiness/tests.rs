@@ -1,5 +1,7 @@
 //! When whole nodes in memory report that they are ready.
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::cluster_state::session::Proposal;
@@ -27,7 +29,7 @@ fn follower(cluster: &Cluster<KeyValue>) -> u64 {
 fn order(cluster: &mut Cluster<KeyValue>, command: Command) {
     let request = Request::Propose(Proposal::Metadata(Box::new(command)));
     let reply = cluster.ask(cluster.leader(), Caller::Operator, request);
-    assert!(matches!(&reply, Reply::Ordered { answer, .. } if answer.is_ok()), "{reply:?}");
+    assert_matches!(&reply, Reply::Ordered { answer, .. } if answer.is_ok());
 }
 
 /// Three nodes with one partition, of which these have the replicas.
@@ -72,7 +74,7 @@ fn a_restarted_follower_is_not_ready_until_it_has_the_entries_or_the_snapshot_th
             cluster.pass(STEP);
             assert!(ready(&cluster, slow).is_err(), "{lane:?}");
         }
-        assert!(matches!(ready(&cluster, slow), Err(NotReady::Behind(40..))), "{:?}", ready(&cluster, slow));
+        assert_matches!(ready(&cluster, slow), Err(NotReady::Behind(40..)), "{:?}", ready(&cluster, slow));
         cluster.loses = Box::new(|_, _| false);
         cluster.pass(SECOND * 15);
         assert_eq!(ready(&cluster, slow), Ok(()), "{lane:?}");
@@ -86,7 +88,7 @@ fn a_follower_that_falls_behind_stops_being_ready() {
     cluster.loses = Box::new(move |to, message| to == slow && message.lane() == Lane::Log);
     cluster.execute("command");
     cluster.pass(SECOND * VALID_INTERVALS);
-    assert!(matches!(ready(&cluster, slow), Err(NotReady::Behind(_))), "{:?}", ready(&cluster, slow));
+    assert_matches!(ready(&cluster, slow), Err(NotReady::Behind(_)), "{:?}", ready(&cluster, slow));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! What a leader does for members and newcomers, on one node of two that is fed by hand.
 #![expect(clippy::wildcard_enum_match_arm, reason = "few outputs matter here")]
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::BootId;
@@ -71,7 +73,7 @@ fn member_needed_for_quorum_is_not_removed() {
     let mut node = leader();
     catch_up(&mut node);
     let outputs = told_by_2(&mut node, says(2, 5, Life::Damaged, None));
-    assert!(matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })]), "{outputs:?}");
+    assert_matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })], "{outputs:?}");
 }
 
 fn leader_of_three() -> Node<KeyValue> {
@@ -207,7 +209,7 @@ fn a_node_with_the_log_of_another_cluster_is_rejected() {
     let mut node = leader();
     catch_up(&mut node);
     let outputs = announce(&mut node, 7, says(7, 5, Life::Member, None));
-    assert!(matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })]), "{outputs:?}");
+    assert_matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })], "{outputs:?}");
     assert_eq!(node.core.cx.cluster_state.directory().find(id(7)), None);
 }
 

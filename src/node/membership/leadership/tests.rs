@@ -1,5 +1,7 @@
 //! Clusters in which nodes are unfit to lead, or have priorities.
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::kv::{Command, KeyValue};
 use crate::base::id::LogIndex;
@@ -22,7 +24,7 @@ fn roles(cluster: &Cluster<KeyValue>) -> [u64; 3] {
 
 fn set_priority(cluster: &mut Cluster<KeyValue>, node: u64, priority: u8) {
     let reply = cluster.ask(node, Caller::Operator, Request::priority(priority));
-    assert!(matches!(reply, Reply::Answer { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Answer { .. });
 }
 
 fn put(cluster: &mut Cluster<KeyValue>, node: u64) {
@@ -42,7 +44,7 @@ fn hang(cluster: &mut Cluster<KeyValue>, nodes: &[u64]) {
 
 fn transfer(cluster: &mut Cluster<KeyValue>, to: u64) {
     let reply = cluster.ask(cluster.leader(), Caller::Operator, Request::HandOver { to: Some(id(to)) });
-    assert!(matches!(reply, Reply::HandedOver { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::HandedOver { .. });
 }
 
 fn resignations(cluster: &Cluster<KeyValue>) -> usize {

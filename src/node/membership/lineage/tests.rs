@@ -1,5 +1,7 @@
 //! Which messages a node accepts from other lineages, and which links it uses.
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, ClusterId};
@@ -49,7 +51,7 @@ fn messages_for_a_member_go_to_its_listed_address_although_a_configured_one_has_
     cluster.input(1, Input::Link { name: name(0), state: LinkState::Up { node: id(2) } });
     let node = cluster.nodes.get_mut(&1).unwrap();
     node.core.cx.send_to(id(2), PeerMessage::Behind);
-    assert!(matches!(node.poll(), Some(Output::Send { to: Peer::Address(to), .. }) if to == name(2)));
+    assert_matches!(node.poll(), Some(Output::Send { to: Peer::Address(to), .. }) if to == name(2));
 }
 
 #[test]

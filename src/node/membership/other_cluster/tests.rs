@@ -1,5 +1,6 @@
 //! Two clusters of one name meet, on one node of two that is fed by hand.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use super::*;
@@ -80,7 +81,7 @@ fn leader_does_not_follow_unknown_leader_and_yields_to_its_cluster() {
     let is_told = |message: &&Message| matches!(message, Message::Notice { to, .. } if *to == id(9));
     assert!(messages(&told).iter().any(is_told), "{told:?}");
     let refusal = node.status().refusal;
-    assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
+    assert_matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. }));
     assert_eq!(write(&mut node), yields_to(9));
 }
 
@@ -125,7 +126,7 @@ fn follower_adopts_the_verdict_of_its_leader() {
     hear(&mut follower, 2, Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() });
     says(&mut follower, 2, verdict(2));
     let refusal = follower.status().refusal;
-    assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. })), "{refusal:?}");
+    assert_matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(true), .. }));
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn member_unknown_to_another_leader_reports_conflict_and_continues() {
         encoded(2, PeerMessage::Notice { to: id(1), token: None, notice: Notice::Refused(refusal) }),
     );
     let refusal = node.status().refusal;
-    assert!(matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(false), .. })), "{refusal:?}");
+    assert_matches!(refusal, Some(Refusal::TwoClusters { is_older: Some(false), .. }));
     assert_eq!(write(&mut node), []);
 }
 
@@ -181,10 +182,7 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
         catch_up(&mut node);
         says(&mut node, 9, time(9, Duration::from_secs(led_for)));
         let refusal = node.status().refusal;
-        assert!(
-            matches!(refusal, Some(Refusal::TwoClusters { is_older, .. }) if is_older == Some(gives_way)),
-            "{refusal:?}"
-        );
+        assert_matches!(refusal, Some(Refusal::TwoClusters { is_older, .. }) if is_older == Some(gives_way));
         assert_eq!(!write(&mut node).is_empty(), gives_way);
         leads(&mut node, 9);
         assert!(node.core.cx.leads(), "the other one's log is none of its business");
@@ -225,7 +223,7 @@ fn follower_ignores_the_report_of_a_tie() {
     let mut node = start(formed(), Instant::ORIGIN);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
-    assert!(matches!(node.core.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None)));
+    assert_matches!(node.core.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Which generations stop a node, whom it believes, and how a stop is undone.
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::access::{Change, Revocation};
 use crate::application::kv::KeyValue;
@@ -52,7 +54,7 @@ fn lost_majority_stops_for_good_and_keeps_its_data() {
     assert!(new.continues(&old) && !old.continues(&new));
     cluster.stop(2);
     let refused = cluster.start(2, KeyValue::default());
-    assert!(matches!(refused, Err(StartError::Superseded(stop)) if stop.by == new), "{refused:?}");
+    assert_matches!(refused, Err(StartError::Superseded(stop)) if stop.by == new);
 }
 
 #[test]
@@ -284,7 +286,7 @@ fn removed_node_halts_no_member_even_one_that_has_missed_the_removal() {
     cluster.stop(5);
     cluster.pass(SECOND * 3);
     let remove = Request::ChangeMembers(vec![Step::Remove(id(5))]);
-    assert!(matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. }));
+    assert_matches!(cluster.ask(cluster.leader(), Caller::Operator, remove), Reply::Done { .. });
     cluster.pass(SECOND);
     cluster.stop(2);
     cluster.stop(3);

@@ -1,5 +1,6 @@
 //! What a node says for itself, what it believes of others, and who may ask for what.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use super::*;
@@ -233,12 +234,12 @@ fn clients_change_topics_operators_change_nodes_neither_acts_as_a_node() {
     let fence = |reason| Command::FenceNode { node: id(1), epoch, seen, reason };
     assert!(forbidden(ask(&mut node, Caller::Operator, order(fence(FenceReason::Dead)))));
     let drained = ask(&mut node, Caller::Operator, order(drain));
-    assert!(matches!(&drained[..], [(7, Reply::Ordered { answer, .. })] if **answer == Ok(Outcome::Changed)));
+    assert_matches!(&drained[..], [(7, Reply::Ordered { answer, .. })] if **answer == Ok(Outcome::Changed));
     let created = ask(&mut node, Caller::Client, order(topic(&[id(1)])));
-    assert!(matches!(&created[..], [(7, Reply::Ordered { answer, .. })] if answer.is_ok()), "{created:?}");
+    assert_matches!(&created[..], [(7, Reply::Ordered { answer, .. })] if answer.is_ok());
     let unknown = Command::DeleteTopic { topic: TopicId::new(99) };
     let refused = ask(&mut node, Caller::Client, order(unknown));
-    assert!(matches!(&refused[..], [(7, Reply::Ordered { answer, .. })] if answer.is_err()), "{refused:?}");
+    assert_matches!(&refused[..], [(7, Reply::Ordered { answer, .. })] if answer.is_err());
 }
 
 #[test]
@@ -291,7 +292,7 @@ fn leader_serves_explain_and_followers_redirect() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let told = ask(&mut node, Caller::Client, Request::Explain { node: id(1) });
-    assert!(matches!(&told[..], [(7, Reply::Explained(_))]), "{told:?}");
+    assert_matches!(&told[..], [(7, Reply::Explained(_))]);
     let mut node = crate::node::tests::leader();
     let told = ask(&mut node, Caller::Client, Request::Explain { node: id(1) });
     assert_eq!(told, [(7, Reply::Rejected(Rejection::NoPartitions))]);

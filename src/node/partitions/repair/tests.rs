@@ -1,5 +1,7 @@
 //! Where a node finds a copy of its damaged records, and which copies it accepts.
 
+use core::assert_matches;
+
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{BootId, NodeEpoch};
@@ -49,7 +51,7 @@ impl World {
         let ask =
             PartitionRequest::Produce(Produce { acks: Acks::All, timeout, count: 1, stamp: None, records });
         let reply = self.cluster.ask(leader, Caller::Client, Request::Ask { partition, epoch: None, ask });
-        assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
+        assert_matches!(reply, Reply::Told(Ok(_)));
     }
 
     /// Damages a batch on a node, and lets a consumer run into it.
@@ -59,7 +61,7 @@ impl World {
         let ask =
             PartitionRequest::Consume(Consume { from, bytes: 0, wait: Duration::ZERO, from_anybody: true });
         let reply = self.cluster.ask(node, Caller::Client, Request::Ask { partition, epoch: None, ask });
-        assert!(matches!(reply, Reply::Told(Err(_))), "{reply:?}");
+        assert_matches!(reply, Reply::Told(Err(_)));
     }
 
     /// Lets time pass. The stores repair records, but do not scrub.
@@ -185,9 +187,7 @@ fn replicas_refuse_a_request_for_a_repair_as_a_fetch() {
             PeerMessage::Repair(RepairMessage::Answer(request, Vec::new())),
             "the asker turns to the next replica at once"
         );
-        assert!(
-            matches!(message, Records::Fetched(all) if matches!(all[0].fetched.answer, Answer::Refused(_)))
-        );
+        assert_matches!(message, Records::Fetched(all) if matches!(all[0].fetched.answer, Answer::Refused(_)));
         assert_eq!(replicas.replica(world.partition).unwrap().followers(), before);
     }
 }

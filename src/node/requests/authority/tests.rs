@@ -3,6 +3,7 @@
 //! [`kinds!`] generates a match without a wildcard from the rows, so a new variant does not compile without one.
 #![expect(clippy::wildcard_enum_match_arm, reason = "a test looks for a few replies and messages")]
 
+use core::assert_matches;
 use core::time::Duration;
 
 use self::Verdict::{Denied as D, Forbidden as F, Served as S};
@@ -84,7 +85,7 @@ macro_rules! kinds {
         let _is_complete = |value: &$kind| match value { $($pattern => (),)* };
         vec![$({
             let sample: $kind = $sample;
-            assert!(matches!(&sample, $pattern), "{sample:?} is no sample of {}", stringify!($pattern));
+            assert_matches!(&sample, $pattern, "{sample:?} is no sample of {}", stringify!($pattern));
             (stringify!($pattern), $wrap(sample), $verdicts)
         },)*]
     }};
@@ -119,7 +120,7 @@ impl Fixture {
             changes.map(|change| NodeRequest::ChangePolicy(change).into()).into_iter().chain(others)
         {
             let reply = cluster.ask(LEADER, Caller::Operator, request);
-            assert!(matches!(reply, Reply::Done { .. } | Reply::Ordered { .. }), "{reply:?}");
+            assert_matches!(reply, Reply::Done { .. } | Reply::Ordered { .. });
         }
         let open = Request::Propose(Proposal::Open { lifetime: SECOND * 3600 });
         let Reply::Opened { session } = cluster.ask(LEADER, Caller::Client, open) else {

@@ -1,6 +1,7 @@
 //! Changes of the policy on whole nodes in memory: their order in the log, restarts, snapshots and recovery.
 #![expect(clippy::wildcard_enum_match_arm, reason = "a test looks for a few replies and messages")]
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -41,7 +42,7 @@ fn change<S: StateMachine>(cluster: &mut Cluster<S>, by: &str, change: Change) -
     if let Some(error) = reply.node_answer() {
         return Err(error);
     }
-    assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Done { .. });
     Ok(())
 }
 
@@ -142,8 +143,8 @@ fn a_restricted_command_waits_until_a_new_version_is_applied() {
         node.core.cx.handle_raft(crate::raft::Input::Note(entry));
     });
     let replies = at_once(&mut cluster, leader, vec![("shop.client", put("shop/a")), ("client", put("a"))]);
-    assert!(matches!(replies[..], [Reply::Rejected(Rejection::Busy), Reply::Done { .. }]), "{replies:?}");
-    assert!(matches!(ask(&mut cluster, leader, "shop.client", put("shop/a")), Reply::Done { .. }));
+    assert_matches!(replies[..], [Reply::Rejected(Rejection::Busy), Reply::Done { .. }]);
+    assert_matches!(ask(&mut cluster, leader, "shop.client", put("shop/a")), Reply::Done { .. });
 }
 
 #[test]
@@ -204,7 +205,7 @@ fn the_policy_and_the_owners_of_sessions_survive_a_snapshot_and_a_recovery() {
     cluster.pass(SECOND * 5);
     let ticket = Ticket { session, number: 1, oldest: 0 };
     let renewal = Request::Propose(Proposal::Once { ticket, command: Bytes::new() });
-    assert!(matches!(ask(&mut cluster, 1, "shop.client", renewal.clone()), Reply::Done { .. }));
+    assert_matches!(ask(&mut cluster, 1, "shop.client", renewal.clone()), Reply::Done { .. });
     assert!(is_denied(&ask(&mut cluster, 1, "operator", renewal)));
 
     for node in 1..=3 {
@@ -240,10 +241,8 @@ fn the_policy_needs_its_feature_level() {
     assert_eq!(change(&mut cluster, "operator", revoke("shop.client")), Err(PolicyError::FeatureLevel));
     let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
     let reply = ask(&mut cluster, leader, "shop.client", command);
-    assert!(
-        matches!(reply, Reply::Done { answer, .. } if answer == "None"),
-        "earlier releases cannot read a name"
-    );
+    assert_matches!(reply, Reply::Done { answer, .. } if answer == "None",
+        "earlier releases cannot read a name");
 }
 
 /// Answers with the name of the caller. Its authorizer panics on one command.
@@ -333,6 +332,6 @@ fn applied_end_of_sessions_no_longer_counts_towards_the_limit() {
     cluster.pass(20 * SECOND);
     let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
     let reply = ask(&mut cluster, 1, "operator", NodeRequest::EndSessions(termination));
-    assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Done { .. });
     assert_eq!(cluster.nodes[&1].core.cx.access.under_way(), 0);
 }

@@ -1,5 +1,6 @@
 //! Clients that wait for changes at a cluster of one node.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -210,11 +211,7 @@ fn halted_node_rejects_its_waiting_queries() {
     world.watch("a", Range::key("a"), after);
     world.cluster.replies.clear();
     world.input(Input::WriteFailed { id: Default::default(), reason: "the disk has failed".to_owned() });
-    assert!(
-        matches!(world.cluster.replies[..], [(_, Reply::Rejected(Rejection::Halted))]),
-        "{:?}",
-        world.cluster.replies
-    );
+    assert_matches!(world.cluster.replies[..], [(_, Reply::Rejected(Rejection::Halted))]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What a node makes of more questions than it can answer at once.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 
 use super::ANSWERS_AT_ONCE;
@@ -40,7 +42,7 @@ fn with_long_value(answer_bytes_per_turn: usize) -> Node<KeyValue> {
     ask(&mut node, 1, Request::Propose(Proposal::Command(command)));
     settle(&mut node);
     hear(&mut node, 2, Body::AppendAccepted { index: LogIndex::new(3), commit: LogIndex::new(1) });
-    assert!(matches!(replies(settle(&mut node))[..], [(1, Reply::Done { .. })]));
+    assert_matches!(replies(settle(&mut node))[..], [(1, Reply::Done { .. })]);
     node
 }
 
@@ -48,9 +50,7 @@ fn assert_answered(replies: &[(u64, Reply)], numbers: core::ops::Range<u64>) {
     assert_eq!(replies.iter().map(|(number, _)| *number).collect::<Vec<_>>(), numbers.collect::<Vec<_>>());
     for (_, reply) in replies {
         let Reply::Answer { answer, .. } = reply else { panic!("{reply:?}") };
-        assert!(
-            matches!(Answer::decode(answer), Ok(Answer::Value(Some(value))) if value.len() == VALUE_BYTES)
-        );
+        assert_matches!(Answer::decode(answer), Ok(Answer::Value(Some(value))) if value.len() == VALUE_BYTES);
     }
 }
 
@@ -181,7 +181,7 @@ fn status_requests_are_answered_first() {
     }
     ask(&mut node, 13, Request::Status);
     let told = replies(settle(&mut node));
-    assert!(matches!(told[..], [(13, Reply::Status(_))]), "{told:?}");
+    assert_matches!(told[..], [(13, Reply::Status(_))]);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn order(node: &mut Node<KeyValue>, command: metadata::Command) {
     let at = Position { index: node.core.cx.applied.next(), term: Term::new(1) };
     let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
     let applied = node.core.cx.cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
-    assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok()));
+    assert_matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok());
     node.core.cx.applied = at.index;
 }
 
@@ -285,6 +285,6 @@ fn status_is_available_before_bootstrap() {
     ask(&mut node, 11, Request::QueryStale { query: get() });
     let told = replies(settle(&mut node));
     let status = told.iter().find(|(number, _)| *number == 10);
-    assert!(matches!(status, Some((_, Reply::Status(status))) if status.node == id(1)), "{told:?}");
+    assert_matches!(status, Some((_, Reply::Status(status))) if status.node == id(1), "{told:?}");
     assert!(told.contains(&(11, Reply::Rejected(Rejection::NotFormed))));
 }

@@ -1,5 +1,6 @@
 //! Typed states with serde attributes that bincode cannot handle.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -95,11 +96,7 @@ fn a_state_that_cannot_be_read_back_does_not_replace_the_log() {
         let mut cluster = after(&[Command::Pad(1_000_000), command]);
         assert!(reasons(&cluster).is_empty(), "it is too large to be tried at a mark");
         assert!(!compacts(&mut cluster), "{command:?}");
-        assert!(
-            matches!(reasons(&cluster)[..], [reason] if reason.contains(hint)),
-            "{:?}",
-            reasons(&cluster)
-        );
+        assert_matches!(reasons(&cluster)[..], [reason] if reason.contains(hint));
         assert!(cluster.nodes[&1].health().unreadable_state.is_some());
         cluster.stop(1);
         cluster.start(1, machine()).unwrap();
@@ -142,7 +139,7 @@ fn a_forced_recovery_does_not_replace_the_log_with_a_state_that_cannot_be_read_b
     let durable = &mut cluster.disk(1).durable;
     let recovery = durable.survive(id(1)).unwrap();
     durable.apply(&recovery.batch);
-    assert!(matches!(cluster.start(1, machine()), Err(StartError::Snapshot(_))));
+    assert_matches!(cluster.start(1, machine()), Err(StartError::Snapshot(_)));
 }
 
 /// Serde loads the second variant as the first one.

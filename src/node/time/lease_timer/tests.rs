@@ -1,5 +1,6 @@
 //! A leader of an idle cluster ends sessions in time, and writes no more than that takes.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -57,7 +58,7 @@ fn open_session_for(node: &mut Node<KeyValue>, lifetime: Duration) {
     node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(node);
     let opened = replies(store(node));
-    assert!(matches!(opened[..], [(1, Reply::Opened { .. })]), "{opened:?}");
+    assert_matches!(opened[..], [(1, Reply::Opened { .. })]);
 }
 
 /// Returns how many sessions are open, and how many entries the log has.

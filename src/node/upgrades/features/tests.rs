@@ -1,5 +1,6 @@
 //! Nodes of two versions: what is sent while one is old, and what becomes of one that is too old.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ fn order(cluster_state: &mut ClusterState, index: u64, command: Command) {
     let at = Position { index: LogIndex::new(index), term: Term::new(1) };
     let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
     let applied = cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
-    assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok()));
+    assert_matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok());
 }
 
 fn registration(node: u64) -> Command {
@@ -267,7 +268,7 @@ impl Pair {
             let input = Input::Request { id: RequestId::new(8), from: Caller::Client, request };
             self.nodes[asked].handle(self.now, input);
             let answers = self.deliver();
-            assert!(matches!(answers[..], [(8, Reply::Answer { .. })]), "{answers:?}");
+            assert_matches!(answers[..], [(8, Reply::Answer { .. })]);
             self.pass(Duration::from_millis(100));
         }
     }
@@ -383,7 +384,7 @@ fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioni
     while cluster.replies.is_empty() {
         cluster.pass(Duration::from_millis(1));
     }
-    assert!(matches!(cluster.replies[..], [(_, Reply::Done { .. })]), "{:?}", cluster.replies);
+    assert_matches!(cluster.replies[..], [(_, Reply::Done { .. })]);
     cluster.nodes[&leader].metadata().feature_level()
 }
 

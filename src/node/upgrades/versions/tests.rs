@@ -1,5 +1,7 @@
 //! Clusters whose nodes run other binaries, or later versions of the same one.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 
 use super::*;
@@ -94,7 +96,7 @@ fn version_activates_when_last_member_supports_it() {
     // The earlier binary cannot go on, and has not touched the folder.
     cluster.stop(3);
     let refused = cluster.start(3, store(1)).unwrap_err();
-    assert!(matches!(refused, StartError::OtherRules(OtherRules::Version { version: 2, .. })), "{refused}");
+    assert_matches!(refused, StartError::OtherRules(OtherRules::Version { version: 2, .. }), "{refused}");
     cluster.start(3, store(2)).unwrap();
 }
 
@@ -104,12 +106,12 @@ fn snapshot_records_active_version() {
     cluster.execute("a");
     assert_eq!(in_force(&cluster, 1), Some(RulesInForce::new("store", 2)));
     let reply = cluster.ask(1, Caller::Client, Request::snapshot());
-    assert!(matches!(reply, Reply::Rejected(crate::node::Rejection::Forbidden)));
+    assert_matches!(reply, Reply::Rejected(crate::node::Rejection::Forbidden));
     cluster.ask(1, Caller::Operator, Request::snapshot());
     let status = cluster.nodes[&1].machine_status();
     assert!(status.snapshot > LogIndex::new(1), "{status:?}");
     cluster.stop(1);
-    assert!(matches!(cluster.start(1, store(1)), Err(StartError::OtherRules(_))));
+    assert_matches!(cluster.start(1, store(1)), Err(StartError::OtherRules(_)));
     cluster.start(1, store(2)).unwrap();
     cluster.pass(Duration::from_secs(5));
     assert_eq!(cluster.execute("b"), "b by 2");
@@ -124,7 +126,7 @@ fn old_version_can_be_dropped_once_no_entry_needs_replay() {
     let third = || list(Rules::new("store", 2..=3));
     cluster.stop(1);
     let refused = cluster.start(1, third()).unwrap_err();
-    assert!(matches!(refused, StartError::OtherRules(OtherRules::Earlier { version: 1, .. })), "{refused}");
+    assert_matches!(refused, StartError::OtherRules(OtherRules::Earlier { version: 1, .. }), "{refused}");
     cluster.start(1, store(2)).unwrap();
     cluster.pass(Duration::from_secs(10));
     cluster.ask(1, Caller::Operator, Request::snapshot());
@@ -148,7 +150,7 @@ fn node_with_different_state_machine_can_neither_start_nor_join() {
     cluster.stop(3);
     for other in [list(Rules::new("shop", 1..=1)), list(Rules::default())] {
         let refused = cluster.start(3, other).unwrap_err();
-        assert!(matches!(refused, StartError::OtherRules(OtherRules::Name { .. })), "{refused}");
+        assert_matches!(refused, StartError::OtherRules(OtherRules::Name { .. }), "{refused}");
     }
     cluster.start(3, store(1)).unwrap();
     cluster.start(4, list(Rules::new("shop", 1..=1))).unwrap();
@@ -256,7 +258,7 @@ fn binary_without_version_1_halts_on_unversioned_state() {
     cluster.start(2, list(Rules::new("store", 2..=2))).unwrap();
     cluster.pass(Duration::from_secs(20));
     let halted = cluster.nodes[&2].halted();
-    assert!(matches!(halted, Some(Halt::OtherRules(OtherRules::Earlier { version: 1, .. }))), "{halted:?}");
+    assert_matches!(halted, Some(Halt::OtherRules(OtherRules::Earlier { version: 1, .. })));
 }
 
 #[test]
@@ -277,7 +279,7 @@ fn binary_without_version_1_accepts_an_unversioned_snapshot_only_if_it_is_the_in
     let mut snapshot = formed().snapshot.unwrap();
     assert_eq!(versions.check_snapshot(&snapshot), Ok(()));
     snapshot.at.index = BIRTH.index.next();
-    assert!(matches!(versions.check_snapshot(&snapshot), Err(OtherRules::Earlier { version: 1, .. })));
+    assert_matches!(versions.check_snapshot(&snapshot), Err(OtherRules::Earlier { version: 1, .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Orders of events that a reader found, and that broke the controller before.
 
+use core::assert_matches;
+
 use super::*;
 use crate::partition::metadata::PlanPart;
 use crate::partition::planner::Change;
@@ -172,16 +174,16 @@ fn delayed_heartbeat_from_other_disk_is_ignored() {
 #[test]
 fn contradictory_settings_are_rejected() {
     let settings = Settings { fence_delay: SECOND * 60, ..Settings::default() };
-    assert!(matches!(settings.validate(), Err(SettingsError::TooStrict { .. })));
+    assert_matches!(settings.validate(), Err(SettingsError::TooStrict { .. }));
     let settings = Settings { fence_delay: SECOND, ..Settings::default() };
-    assert!(matches!(settings.validate(), Err(SettingsError::TooHasty { .. })));
+    assert_matches!(settings.validate(), Err(SettingsError::TooHasty { .. }));
     assert_eq!(Settings::default().validate(), Ok(()));
 }
 
 #[test]
 fn huge_heartbeat_interval_is_rejected() {
     let settings = Settings { beat_interval: Duration::MAX, ..Settings::default() };
-    assert!(matches!(settings.validate(), Err(SettingsError::TooHasty { .. })));
+    assert_matches!(settings.validate(), Err(SettingsError::TooHasty { .. }));
 }
 
 #[test]
@@ -202,5 +204,5 @@ fn first_heartbeat_after_registration_is_not_lost() {
     let registration = world.beat(4, 0, 1).registration;
     world.execute(Command::RegisterNode(registration)).unwrap();
     world.hear_all();
-    assert!(matches!(world.review()[..], [Command::UnfenceNode { .. }]));
+    assert_matches!(world.review()[..], [Command::UnfenceNode { .. }]);
 }

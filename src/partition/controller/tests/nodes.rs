@@ -1,5 +1,7 @@
 //! Fenced, unfenced, relieved: who, when and how often.
 
+use core::assert_matches;
+
 use super::*;
 
 #[test]
@@ -19,7 +21,7 @@ fn dead_silent_node_is_fenced_after_delay_and_partitions_fail_over() {
     world.die(4);
     let died = world.now;
     world.pass(SECOND * 2);
-    assert!(matches!(world.verdict(4), Verdict::Silent(_)));
+    assert_matches!(world.verdict(4), Verdict::Silent(_));
     world.pass(SECOND * 3);
     let fences = world.fences(4);
     assert_eq!(fences.len(), 1);
@@ -168,7 +170,7 @@ fn restarted_node_gets_new_session_and_regains_leadership() {
     world.pass(SECOND * 2);
     assert_eq!(world.fences(4)[0].1, FenceReason::Restarted);
     assert!(!world.active().contains(&4), "it speaks for a while first");
-    assert!(matches!(world.verdict(4), Verdict::Held(_)));
+    assert_matches!(world.verdict(4), Verdict::Held(_));
     world.pass(SECOND * 3);
     assert!(world.active().contains(&4));
     assert_eq!(world.metadata.node(id(4)).unwrap().boot, BootId::new(2));

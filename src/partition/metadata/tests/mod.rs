@@ -1,5 +1,7 @@
 //! Each command and each refusal; then random commands, after each of which every rule holds.
 
+use core::assert_matches;
+
 use super::command::Registration;
 use super::*;
 use crate::base::codec;
@@ -356,7 +358,7 @@ fn epoch_bump_invalidates_earlier_isr_proposals() {
     let mut void = world.alteration(&[1, 2]);
     void.voids_earlier = true;
     assert_eq!(world.run(Command::AlterPartition(void)), Ok(Outcome::Changed));
-    assert!(matches!(world.run(stray), Err(Refusal::PartitionEpochStale { .. })));
+    assert_matches!(world.run(stray), Err(Refusal::PartitionEpochStale { .. }));
     assert_eq!(world.looks(), (Some(1), vec![1, 2], vec![]));
 }
 

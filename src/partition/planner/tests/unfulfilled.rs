@@ -1,5 +1,7 @@
 //! Plans where not everything can be fulfilled. Found by the fuzz target `planner`, and by readers.
 
+use core::assert_matches;
+
 use super::*;
 use crate::base::primitives::to_usize;
 
@@ -28,7 +30,7 @@ fn restored_replica_is_not_a_move_and_keeps_its_position() {
         placements[0].replicas = order.map(id).to_vec();
         let planned = settle(&two, &mut placements);
         assert_eq!((planned.certificate.moves, planned.certificate.moves_bound), (0, 0));
-        assert!(matches!(planned.certificate.unsatisfied[..], [Unsatisfied::Rack { .. }]));
+        assert_matches!(planned.certificate.unsatisfied[..], [Unsatisfied::Rack { .. }]);
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a reader's attack has found.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use super::*;
@@ -67,7 +68,7 @@ fn consumer_does_not_time_out_during_disk_read() {
     let batches = leader.disk.read(&what);
     leader.replicas.handle_read(read, batches);
     world.run();
-    assert!(matches!(&world.replies[&consumer], Ok(Answer::Consumed { batches, .. }) if batches.len() == 1));
+    assert_matches!(&world.replies[&consumer], Ok(Answer::Consumed { batches, .. }) if batches.len() == 1);
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn follower_with_slow_disk_stops_fetching_until_write_completes() {
     follower.replicas.written(marks);
     follower.replicas.settle(world.now);
     let asked = follower.replicas.poll();
-    assert!(matches!(asked, Some(Output::Send { message: Message::Fetch(_), .. })), "{asked:?}");
+    assert_matches!(asked, Some(Output::Send { message: Message::Fetch(_), .. }));
 }
 
 #[test]

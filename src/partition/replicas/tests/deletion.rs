@@ -1,5 +1,7 @@
 //! Deletions at a client's request: when they are committed, and what remains of the deleted batches.
 
+use core::assert_matches;
+
 use super::exchange::Question;
 use super::*;
 
@@ -45,7 +47,7 @@ fn deletion_takes_effect_below_min_in_sync_but_is_acknowledged_only_above() {
     let short = PartitionRequestError::NotEnoughReplicas { in_sync: 1, min_in_sync: 2 };
     assert_eq!((world.delete(4, 4), world.starts()), (Some(Err(short)), vec![4, 0, 0]));
     world.restart(3);
-    assert!(matches!(world.delete(4, 2), Some(Ok(Answer::Offsets { .. }))));
+    assert_matches!(world.delete(4, 2), Some(Ok(Answer::Offsets { .. })));
     assert_eq!(world.starts(), [4, 0, 4]);
 }
 
@@ -61,7 +63,7 @@ fn restarted_leader_deletes_committed_records_before_it_knows_the_end() {
     world.crash(1);
     world.restart(1);
     world.sleep(2000);
-    assert!(matches!(world.delete(4, 4), Some(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
+    assert_matches!(world.delete(4, 4), Some(Err(PartitionRequestError::NotEnoughReplicas { .. })));
     assert_eq!(world.starts()[0], 4);
     assert_eq!(world.delete(7, 1), Some(Err(PartitionRequestError::NotAvailable)));
     assert_eq!(world.starts()[0], 4, "the last record may not be committed");
@@ -83,7 +85,7 @@ fn deleted_batch_is_recognized_after_restarts_by_a_replica_that_never_had_it_unt
     assert_eq!(world.retry(1), first(6));
     world.produce(1, 0, &["other"]);
     world.sleep(1000);
-    assert!(matches!(world.delete(8, 1), Some(Ok(_))));
+    assert_matches!(world.delete(8, 1), Some(Ok(_)));
     world.restart(3);
     world.sleep(2000);
     for node in [3, 2, 1] {
@@ -105,7 +107,7 @@ fn deleted_batch_is_recognized_after_restarts_by_a_replica_that_never_had_it_unt
 fn former_leader_that_drops_an_uncommitted_record_keeps_its_tombstones() {
     let mut world = World::with_batches();
     assert_eq!(world.retry(1), first(6));
-    assert!(matches!(world.delete(7, 1), Some(Ok(_))));
+    assert_matches!(world.delete(7, 1), Some(Ok(_)));
     world.set_followers_up(false);
     world.produce(1, 0, &["uncommitted"]);
     world.run();
@@ -142,7 +144,7 @@ fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
         world.produce(1, 0, &[value]);
         world.sleep(1000);
     }
-    assert!(matches!(world.delete(1, 1), Some(Ok(_))));
+    assert_matches!(world.delete(1, 1), Some(Ok(_)));
     world.features = exchange::EXCHANGES;
     world.restart(3);
     let partition = world.partition(0);

@@ -1,5 +1,7 @@
 //! Exchanges with the leader of partition 0.
 
+use core::assert_matches;
+
 use super::*;
 use crate::partition::replicas::exchange::{Addressed, Exchange, Question};
 
@@ -111,10 +113,8 @@ fn deletion_keeps_the_batch_of_its_offset_and_waits_for_the_followers() {
     assert!(world.exchanged().is_empty());
     world.run();
     let replies = world.exchanged();
-    assert!(
-        matches!(&replies[0][..], [(0, Ok(Answer::Offsets { start, .. }))] if start.value() == 2),
-        "{replies:?}"
-    );
+    assert_matches!(&replies[0][..], [(0, Ok(Answer::Offsets { start, .. }))] if start.value() == 2,
+        "{replies:?}");
     assert!(world.hosts.values().all(|host| host.replicas.iter().all(|(_, it)| it.log().start.value() == 2)));
 }
 

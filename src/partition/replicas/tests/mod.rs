@@ -1,5 +1,6 @@
 //! Three nodes with real metadata and disks in memory, whose messages are delivered by hand.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -440,12 +441,12 @@ fn long_poll_returns_on_commit_or_empty_after_timeout() {
     assert!(!world.replies.contains_key(&first));
     world.produce(1, 0, &["a"]);
     world.run();
-    assert!(matches!(&world.replies[&first], Ok(Answer::Consumed { batches, .. }) if batches.len() == 1));
+    assert_matches!(&world.replies[&first], Ok(Answer::Consumed { batches, .. }) if batches.len() == 1);
     let second = world.ask(1, 0, PartitionRequest::Consume(Consume { from: Offset::new(1), ..consume }));
     world.sleep(999);
     assert!(!world.replies.contains_key(&second));
     world.sleep(2);
-    assert!(matches!(&world.replies[&second], Ok(Answer::Consumed { batches, .. }) if batches.is_empty()));
+    assert_matches!(&world.replies[&second], Ok(Answer::Consumed { batches, .. }) if batches.is_empty());
     let beyond = world.ask(1, 0, PartitionRequest::Consume(Consume { from: Offset::new(2), ..consume }));
     world.run();
     let (start, end) = (Offset::new(0), Offset::new(1));
@@ -465,9 +466,7 @@ fn follower_redirects_request_to_leader() {
     for ask in asks {
         let request = world.ask(2, 0, ask);
         world.run();
-        assert!(
-            matches!(world.replies[&request], Err(PartitionRequestError::NotLeader { leader: Some(leader), .. }) if leader == id(1))
-        );
+        assert_matches!(world.replies[&request], Err(PartitionRequestError::NotLeader { leader: Some(leader), .. }) if leader == id(1));
     }
 }
 
@@ -484,7 +483,7 @@ fn follower_serves_committed_records_if_caller_allows() {
     assert!(!world.replies.contains_key(&consumer), "it does not know yet");
     world.sleep(600);
     let told = &world.replies[&consumer];
-    assert!(matches!(told, Ok(Answer::Consumed { batches, .. }) if batches.len() == 1), "{told:?}");
+    assert_matches!(told, Ok(Answer::Consumed { batches, .. }) if batches.len() == 1);
 }
 
 #[test]
@@ -546,7 +545,7 @@ fn topic_deletion_removes_logs_and_fails_pending_requests() {
     world.order(Command::DeleteTopic { topic });
     world.run();
     assert_eq!(world.replies[&written], first(0));
-    assert!(matches!(world.replies[&consumer], Err(PartitionRequestError::NotLeader { .. })));
+    assert_matches!(world.replies[&consumer], Err(PartitionRequestError::NotLeader { .. }));
     assert_eq!(world.replies[&producer], Err(PartitionRequestError::Deposed));
     for host in world.hosts.values() {
         assert_eq!(host.disk.iter().count(), 0);

@@ -1,5 +1,6 @@
 //! Consumers and producers.
 
+use core::assert_matches;
 use core::future::ready;
 use core::mem::discriminant;
 use std::sync::Arc;
@@ -100,10 +101,7 @@ async fn search_continues_after_retention_but_not_in_a_shorter_log() {
 async fn opaque_batch_needs_feature_level_5() {
     let producer = Producer::new(Cluster::at_level(4).manager().await, "t", ProducerSettings::default());
     let failure = producer.send_batch(0, OpaqueBatch::new(7, 1, "one")).await.unwrap_err();
-    assert!(matches!(
-        failure,
-        ProduceFailure::Partition(PartitionError::Client(ClientError::NotUpgraded(_)))
-    ));
+    assert_matches!(failure, ProduceFailure::Partition(PartitionError::Client(ClientError::NotUpgraded(_))));
 }
 
 /// The leader never answers, so each lane gets one batch, and one record stays in the queue.

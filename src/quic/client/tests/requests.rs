@@ -1,5 +1,7 @@
 //! Administration, topics and typed requests.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +44,7 @@ async fn raising_the_feature_level_retries_temporary_refusals_until_the_timeout(
         cluster.replies([refusal.clone(), ordered(Ok(Outcome::Changed))]);
         assert_eq!(client.raise_feature_level_to(3).await, Ok(()), "{refusal:?}");
         cluster.replies([refusal]);
-        assert!(matches!(client.raise_feature_level_to(3).await, Err(ClientError::NotUpgraded(_))));
+        assert_matches!(client.raise_feature_level_to(3).await, Err(ClientError::NotUpgraded(_)));
         assert_eq!(client.raise_feature_level_to(2).await, Ok(()), "this level is in effect");
     }
 }
@@ -54,10 +56,10 @@ async fn raising_the_feature_level_stays_unknown_until_an_answer_settles_it() {
     };
     let forbidden = || Reply::Rejected(Rejection::Forbidden);
     let unregistered = Reply::Rejected(Rejection::Unregistered(id(2)));
-    assert!(matches!(raise(&[forbidden()]).await, Err(ClientError::NotUpgraded(_))));
-    assert!(matches!(raise(&[Reply::Unknown]).await, Err(ClientError::Unknown(_))));
-    assert!(matches!(raise(&[Reply::Unknown, forbidden()]).await, Err(ClientError::Unknown(_))));
-    assert!(matches!(raise(&[Reply::Unknown, unregistered]).await, Err(ClientError::NotUpgraded(_))));
+    assert_matches!(raise(&[forbidden()]).await, Err(ClientError::NotUpgraded(_)));
+    assert_matches!(raise(&[Reply::Unknown]).await, Err(ClientError::Unknown(_)));
+    assert_matches!(raise(&[Reply::Unknown, forbidden()]).await, Err(ClientError::Unknown(_)));
+    assert_matches!(raise(&[Reply::Unknown, unregistered]).await, Err(ClientError::NotUpgraded(_)));
     assert_eq!(raise(&[Reply::Unknown, forbidden(), ordered(Ok(Outcome::Same))]).await, Ok(()));
 }
 
@@ -147,7 +149,7 @@ async fn closed_operation_is_unknown_once_a_nested_one_has_written() {
     outer.begin_operation().await.unwrap().propose(Bytes::from("command")).await.unwrap();
     client.close();
     assert_eq!(idle.members().await, Err(ClientError::Closed));
-    assert!(matches!(outer.members().await, Err(ClientError::Unknown(_))));
+    assert_matches!(outer.members().await, Err(ClientError::Unknown(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +157,7 @@ async fn reply_of_another_kind_is_not_taken_for_an_earlier_release() {
     let client = Cluster::default().replies([Reply::Expired]).client();
     let unexpected = ClientError::unexpected(&Reply::Expired);
     assert_eq!(client.policy().await.err(), Some(AccessError::Client(unexpected.clone())));
-    assert!(matches!(client.tokens().await, Err(TokenError::Client(error)) if error == unexpected));
+    assert_matches!(client.tokens().await, Err(TokenError::Client(error)) if error == unexpected);
     assert_eq!(client.own_grants().await, Err(unexpected));
 }
 
@@ -189,11 +191,11 @@ async fn outdated_copy_does_not_turn_a_refusal_into_success() {
     cluster.replies([Reply::Ordered { at, answer: Box::new(Err(stale)) }]);
     let changes = TopicChanges { min_in_sync: Some(2), ..TopicChanges::default() };
     let configured = manager.configure_topic("t", changes).await;
-    assert!(matches!(configured, Err(PartitionError::Client(ClientError::Unknown(_)))), "{configured:?}");
+    assert_matches!(configured, Err(PartitionError::Client(ClientError::Unknown(_))));
     let exists = Refusal::TopicExists(manager.with_metadata(|metadata| metadata.topic_named("t").unwrap().0));
     cluster.replies([Reply::Ordered { at, answer: Box::new(Err(exists)) }]);
     let created = manager.create_topic(NewTopic::new("t", 1)).await;
-    assert!(matches!(created, Err(PartitionError::Client(ClientError::Unknown(_)))), "{created:?}");
+    assert_matches!(created, Err(PartitionError::Client(ClientError::Unknown(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,8 +215,8 @@ async fn transaction_is_resent_only_if_the_leader_could_not_decode_it() {
         let replies = [done(&first), ordered(Ok(Outcome::Same)), done(&Answer::Malformed)];
         Cluster::default().replies(replies).client().transact(&Transaction::new()).await
     };
-    assert!(matches!(transact(Answer::Malformed).await, Err(ClientError::NotUpgraded(_))));
-    assert!(matches!(transact(Answer::Stored).await, Err(ClientError::Answer(_))));
+    assert_matches!(transact(Answer::Malformed).await, Err(ClientError::NotUpgraded(_)));
+    assert_matches!(transact(Answer::Stored).await, Err(ClientError::Answer(_)));
 }
 
 #[derive(Clone, Deserialize, Serialize)]

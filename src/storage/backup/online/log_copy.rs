@@ -302,6 +302,8 @@ pub(crate) enum CopyError {
 #[cfg(test)]
 #[cfg(feature = "quic-base")]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::base::id::TopicId;
     use crate::quic::client::tests::script::{
@@ -340,14 +342,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_first_batch_may_begin_before_the_requested_offset() {
         let (mut copy, at) = (begun(2, 9).await, Offset::new);
-        assert!(matches!(
-            step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await,
-            Err(CopyError::OtherRecords)
-        ));
+        assert_matches!(step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await, Err(CopyError::OtherRecords));
         let trimmed =
             [What::Restart(at(0)), What::Append(batch(0, 4)), What::Trim(at(2)), What::Committed(at(4))];
         assert_eq!(step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap(), trimmed);
-        assert!(matches!(step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await, Err(CopyError::Repaired)));
+        assert_matches!(step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await, Err(CopyError::Repaired));
         assert_eq!(step(&mut copy, 3, &[offsets(2, 9)]).await.unwrap(), [What::Restart(at(2))]);
     }
 
@@ -356,7 +355,7 @@ mod tests {
         let (mut copy, at) = (begun(0, 4).await, Offset::new);
         let long_ago = copy.failing_since.take();
         let corrupt = Batch { records: "not a batch".into(), ..batch(0, 2) };
-        assert!(matches!(step(&mut copy, 3, &[consumed(&[corrupt])]).await, Err(CopyError::Damaged)));
+        assert_matches!(step(&mut copy, 3, &[consumed(&[corrupt])]).await, Err(CopyError::Damaged));
         copy.failing_since = long_ago;
         step(&mut copy, 3, &[damaged(), damaged(), consumed(&[batch(2, 1)])]).await.unwrap();
         copy.failing_since = None;

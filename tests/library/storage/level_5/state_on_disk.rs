@@ -8,6 +8,7 @@
 #[path = "../../../../examples/disk_store/store.rs"]
 pub mod store;
 
+use std::assert_matches;
 use std::path::Path;
 
 use rivven_cluster::driver::backup::verify_database;
@@ -91,7 +92,7 @@ fn assert_state(durable: Durable, database: &Path) {
     let mut cluster = replay(durable, stored());
     let add = codec::encode(&Command::Add("cups".into(), 1));
     let reply = cluster.ask(1, Caller::Client, Request::Propose(Proposal::Command(add.into())));
-    assert!(matches!(&reply, Reply::Done { answer, .. } if answer == "6"), "{reply:?}");
+    assert_matches!(&reply, Reply::Done { answer, .. } if answer == "6");
     let reply = cluster.ask(1, Caller::Client, Request::Query { query: "milk".into() });
-    assert!(matches!(&reply, Reply::Answer { answer, .. } if answer.is_empty()), "{reply:?}");
+    assert_matches!(&reply, Reply::Answer { answer, .. } if answer.is_empty());
 }

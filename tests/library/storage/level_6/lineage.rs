@@ -2,6 +2,7 @@
 //!
 //! `shop.client.header` has the lines that precede the certificates and the key in a file of `access issue`.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -34,7 +35,7 @@ async fn enrolled_node_does_not_start_without_its_founding_record() {
     let directory = node_directory(data.path());
     let error =
         RaftNode::from_file(directory.path().join("node.yaml"), KeyValue::default()).await.unwrap_err();
-    assert!(matches!(error, NodeFileError::DataLost(_)), "{error:?}");
+    assert_matches!(error, NodeFileError::DataLost(_));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Starts from a checkpoint, and what damage costs.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::fs;
 use std::path::Path;
@@ -59,7 +60,7 @@ fn lost(store: &mut impl Storage) -> Vec<u64> {
         };
         let found = store.read(&read);
         assert!(found.iter().flatten().zip(*from..).all(|(found, number)| *found == batch(number)));
-        assert!(matches!(found.as_deref(), Ok([_, ..]) | Err(StorageError::Damaged { .. })), "{found:?}");
+        assert_matches!(found.as_deref(), Ok([_, ..]) | Err(StorageError::Damaged { .. }), "{found:?}");
         found.is_err()
     };
     (0..COUNT).filter(is_lost).collect()

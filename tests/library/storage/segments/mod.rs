@@ -4,6 +4,7 @@ mod damage;
 #[cfg(target_os = "linux")]
 mod trailer;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::DirEntryExt as _;
@@ -177,7 +178,7 @@ fn a_misdirected_write_is_found_even_if_no_record_is_left_behind_it() {
 
     let opened = SegmentStorage::open(SystemFolder::claim(folder.path()).expect("it is free"), &owner(1), 2);
     let error = opened.map(drop).expect_err("batches are lost");
-    assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+    assert_matches!(error, StorageError::Damaged { .. }, "{error}");
 }
 
 /// A damaged last batch looks like one whose write was not finished. If the node forgot it, it could vote twice.
@@ -212,7 +213,7 @@ fn damage_to_the_last_batch_is_found_once_the_disk_was_idle_or_the_store_was_clo
                 Ok(found) => {
                     assert_eq!((Some(found.hard_state), &found.entries), (log.hard_state, &log.entries))
                 }
-                Err(error) => assert!(matches!(error, StorageError::Damaged { .. }), "byte {place}: {error}"),
+                Err(error) => assert_matches!(error, StorageError::Damaged { .. }, "byte {place}: {error}"),
             }
         }
         std::fs::write(&file, sound).expect("a sound disk");

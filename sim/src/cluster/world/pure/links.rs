@@ -278,6 +278,7 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
+
     use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, Term};
     use rivven_cluster::raft::{Entry, Position};
     use rivven_cluster::time::WallSeconds;

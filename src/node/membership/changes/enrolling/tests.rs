@@ -1,5 +1,7 @@
 //! Tokens, admissions and the replacement of members, on whole nodes in memory.
 
+use core::assert_matches;
+
 use crypto::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
@@ -242,7 +244,7 @@ fn with_replicas() -> Cluster<KeyValue> {
     let ask = PartitionRequest::Produce(produce);
     cluster.pass(SECOND);
     let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
-    assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
+    assert_matches!(reply, Reply::Told(Ok(_)));
     assert_eq!(order(&mut cluster, &create()), EnrollmentResponse::Done);
     cluster
 }
@@ -306,7 +308,7 @@ fn copy_on_a_node_that_leaves_too_or_is_down_does_not_count() {
     let assert_is_refused = |cluster: &mut Cluster<KeyValue>, nodes: &[u64]| {
         let removal = Request::ChangeMembers(nodes.iter().map(|node| Step::Remove(id(*node))).collect());
         let reply = cluster.ask(cluster.leader(), Caller::Operator, removal);
-        assert!(matches!(reply, Reply::Rejected(Rejection::OnlyCopy(_))), "{reply:?}");
+        assert_matches!(reply, Reply::Rejected(Rejection::OnlyCopy(_)));
     };
     assert_is_refused(&mut cluster, &others);
     cluster.stop(others[0]);
