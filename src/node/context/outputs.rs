@@ -3,14 +3,14 @@
 use core::time::Duration;
 
 use super::Context;
-use crate::base::id::Token;
-use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::base::id::{NodeId, PeerName, RequestId, Token, TopicId};
 use crate::node::compat;
 use crate::node::gate::OutboundMessage;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::NodeReply;
 use crate::node::{CallId, Event, Notice, Output, Peer, Rejection, Reply};
-use crate::raft;
+use crate::partition::metadata::Refusal;
+use crate::raft::{self, Position};
 
 /// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
 const STALL_FACTOR: u32 = 4;
@@ -114,6 +114,24 @@ impl Context {
     pub(in crate::node) fn reject(&mut self, rejection: Rejection) -> Reply {
         self.stats.rejected += 1;
         Reply::Rejected(compat::rejection::encode(rejection, self.metadata().feature_level()))
+    }
+
+    /// Returns the reply to a change of the metadata that the leader refuses without an entry.
+    ///
+    /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to ask again.
+    /// `is_ahead` says whether the change names a later version than the metadata has.
+    pub(in crate::node) fn refuse_change(&mut self, refusal: Refusal, is_ahead: bool) -> Reply {
+        if is_ahead && self.applied < self.last_index() {
+            return self.reject(Rejection::Busy);
+        }
+        let at =
+            Position { index: self.applied, term: self.standing().map(|it| it.term).unwrap_or_default() };
+        Reply::Ordered { at, answer: Box::new(Err(refusal)) }
+    }
+
+    /// Returns whether an entry that is not applied yet may create this topic. The ID of a topic is the index of that entry.
+    pub(in crate::node) fn may_create(&self, topic: TopicId) -> bool {
+        (self.applied.value() + 1..=self.last_index().value()).contains(&topic.value())
     }
 
     pub(in crate::node) fn unknown(&mut self) -> Reply {

@@ -14,7 +14,6 @@ use crate::node::protocol::request::Submitted;
 use crate::node::{Caller, Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
-use crate::raft::Position;
 
 /// Asks the authorizer of the state machine about a command or a query.
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
@@ -32,16 +31,9 @@ impl Submitted {
         let is_unknown = |topic: &TopicId| cx.metadata().topic(*topic).is_none();
         let unknown =
             topic_of(command).filter(is_unknown).filter(|_| stamp.is_some_and(|it| it.is_restricted));
-        // A new leader may not have applied a creation that its predecessor has acknowledged.
-        if unknown
-            .is_some_and(|topic| (cx.applied.value() + 1..=cx.last_index().value()).contains(&topic.value()))
-        {
-            return Err(cx.reject(Rejection::Busy));
-        }
         let judged =
             unknown.map_or_else(|| cx.metadata().judge(command), |id| Err(Refusal::TopicUnknown(id)));
-        let at = Position { index: cx.applied, term: cx.standing().map(|it| it.term).unwrap_or_default() };
-        judged.map(|()| None).map_err(|refusal| Reply::Ordered { at, answer: Box::new(Err(refusal)) })
+        judged.map(|()| None).map_err(|refusal| cx.refuse_change(refusal, is_ahead(cx, command)))
     }
 
     fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<Stamp>, Rejection> {
@@ -114,6 +106,19 @@ fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::AddPartitions { topic, .. }
         | Command::ConfigureTopic { topic, .. } => Some(*topic),
         _ => None,
+    }
+}
+
+/// Returns whether a command names a topic, a partition or an epoch that the metadata may not have reached.
+fn is_ahead(cx: &Context, command: &Command) -> bool {
+    let (Command::StartReassignment { partition, epoch, .. }
+    | Command::CancelReassignment { partition, epoch }) = command
+    else {
+        return topic_of(command).is_some_and(|topic| cx.may_create(topic));
+    };
+    match cx.metadata().partition(*partition) {
+        Some(record) => record.epoch < *epoch,
+        None => cx.may_create(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
     }
 }
 

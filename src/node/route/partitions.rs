@@ -6,12 +6,12 @@ use crate::cluster_state::session::ControlEntry;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::permissions::check_records;
 use crate::node::upgrades::features::is_raising_first_level;
-use crate::node::{Core, Event, Rejection, Reply};
+use crate::node::{Core, Event, Rejection};
 use crate::partition::controller::DiskQuery;
 use crate::partition::metadata::{Delta, FactorChange};
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
-use crate::raft::{self, Position};
+use crate::raft;
 
 impl Core<'_> {
     /// Replicas -> space: begins a measurement that is due, unless the store has another task or is full.
@@ -85,9 +85,9 @@ impl Core<'_> {
     /// Appends a change of a replication factor. The reply follows when it is applied.
     pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
         let Core { cx, state, .. } = self;
-        let Some(standing) = cx.standing().filter(|standing| standing.leader == Some(cx.config.id)) else {
+        if cx.standing().is_none_or(|standing| standing.leader != Some(cx.config.id)) {
             return cx.refuse_request(id, cx.not_leader());
-        };
+        }
         let is_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
         if is_behind
             || state.leaving.is_closed()
@@ -102,8 +102,10 @@ impl Core<'_> {
             return cx.refuse_request(id, Rejection::Denied(reason));
         }
         if let Err(refusal) = cx.metadata().check_factor(change) {
-            let at = Position { index: cx.applied, term: standing.term };
-            return cx.reply(id, Reply::Ordered { at, answer: Box::new(Err(refusal)) });
+            let is_older =
+                cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
+            let reply = cx.refuse_change(refusal, is_older || cx.may_create(change.topic));
+            return cx.reply(id, reply);
         }
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));

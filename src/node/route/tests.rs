@@ -8,7 +8,9 @@ use super::*;
 use crate::application::access::ACCESS_CHANGES;
 use crate::application::kv::KeyValue;
 use crate::base::effort;
-use crate::base::id::{BootId, LogIndex, NodeEpoch, RequestId, Term, Token};
+use crate::base::id::{
+    BootId, LogIndex, NodeEpoch, PartitionEpoch, PartitionId, RequestId, Term, Token, TopicId,
+};
 use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, Proposal, Release, Termination};
 use crate::node::Node;
@@ -19,9 +21,9 @@ use crate::node::tests::{
     catch_up, elected, follower, formed, formed_at, hear, id, leader, messages, parts_at, replies, settle,
     start, told_by_2,
 };
-use crate::node::{Durable, Halt, Input, NotReady, Reply};
+use crate::node::{Caller, Durable, Halt, Input, NotReady, Rejection, Reply, Request};
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, FenceReason, TopicSpec};
+use crate::partition::metadata::{Command, FEATURE_LEVEL, FenceReason, TopicSpec};
 use crate::raft::{BIRTH, Body, Entry, Membership, Position, Snapshot};
 
 /// Number of partitions, all of which node 2 leads.
@@ -46,14 +48,18 @@ fn disk() -> Durable {
         commands.extend([Command::FenceNode { node, epoch, seen, reason }, unfence(index)]);
         seen = index.next();
     }
-    let mut durable = formed();
+    committed(formed(), commands)
+}
+
+/// Adds these commands to the disk of a new cluster, as its committed log.
+fn committed(mut durable: Durable, commands: Vec<Command>) -> Durable {
     let term = durable.hard_state.term;
     let entries = (2..).map(LogIndex::new).zip(commands).map(|(index, command)| {
         let command = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
         Entry::of_command(Position { index, term }, command)
     });
     durable.entries = entries.collect();
-    durable.hard_state.commit = LAST;
+    durable.hard_state.commit = durable.entries.last().unwrap().at.index;
     durable
 }
 
@@ -282,4 +288,52 @@ fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending(
     let replies = replies(settle(&mut node));
     assert_matches!(replies[..], [(2, Reply::Rejected(_))]);
     assert_eq!(node.core.cx.access.under_way(), 0);
+}
+
+/// A leader that has applied the creation of a topic with one partition, and has an entry that it has not applied.
+fn lagging_leader() -> (Node<KeyValue>, TopicId) {
+    let seen = LogIndex::new(1);
+    let unfence = Command::UnfenceNode { node: id(1), epoch: NodeEpoch::new(1), seen, applied: seen };
+    let create =
+        Command::CreateTopic { spec: TopicSpec::for_test("t", 1, 1), assignments: vec![vec![id(1)]] };
+    let mut node =
+        elected(start(committed(formed_at(FEATURE_LEVEL), vec![unfence, create]), Instant::ORIGIN));
+    catch_up(&mut node);
+    let (topic, _) = node.metadata().topic_named("t").unwrap();
+    assert_eq!(ask(&mut node, Request::set_replication_factor(topic, 1, 2)), None);
+    (node, topic)
+}
+
+/// Returns the reply that a request gets at once.
+fn ask(node: &mut Node<KeyValue>, request: Request) -> Option<Reply> {
+    let id = RequestId::new(node.core.cx.last_index().value());
+    node.handle(node.core.cx.now, Input::Request { id, from: Caller::Operator, request });
+    replies(settle(node)).pop().map(|(_, reply)| reply)
+}
+
+#[test]
+fn change_that_is_ahead_of_the_leader_is_busy_until_the_leader_has_applied_its_log() {
+    let (mut node, topic) = lagging_leader();
+    let cancel = |number, epoch| {
+        let partition = PartitionId { topic, number };
+        let command = Command::CancelReassignment { partition, epoch: PartitionEpoch::new(epoch) };
+        Request::Propose(Proposal::Metadata(Box::new(command)))
+    };
+    let next_topic = TopicId::new(node.core.cx.last_index().value());
+    let ahead = [
+        Request::set_replication_factor(topic, 9, 3),
+        Request::set_replication_factor(next_topic, 1, 3),
+        cancel(0, 9),
+        cancel(1, 1),
+    ];
+    for request in ahead.clone() {
+        assert_eq!(ask(&mut node, request), Some(Reply::Rejected(Rejection::Busy)));
+    }
+    for stale in [Request::set_replication_factor(topic, 0, 3), cancel(0, 0)] {
+        assert_matches!(ask(&mut node, stale), Some(Reply::Ordered { answer, .. }) if answer.is_err());
+    }
+    catch_up(&mut node);
+    for request in ahead {
+        assert_matches!(ask(&mut node, request), Some(Reply::Ordered { answer, .. }) if answer.is_err());
+    }
 }
