@@ -388,8 +388,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
 /// Parses the YAML. Converts an error of the parser into one that names the key and the line.
 fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
     let mut path = None;
-    // Templates often quote numbers and booleans.
-    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    // Templates often quote numbers and booleans, and the application's own keys may have tags.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
     let file = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {
             path = Some(error.path().to_string());
@@ -449,6 +449,7 @@ fn explain(error: &str, source: Option<&str>) -> String {
     let what = what.split_once(", set DuplicateKeyPolicy").map_or(what, |(what, _)| what);
     let what = match what {
         "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
+        "invalid u8" => "expected a whole number from 0 to 255",
         other => other,
     };
     match source {

@@ -170,6 +170,10 @@ impl Visitor<'_> for ScalarVisitor {
         Ok(Scalar::Number(number))
     }
 
+    fn visit_u128<E: Error>(self, number: u128) -> Result<Scalar, E> {
+        u64::try_from(number).map(Scalar::Number).map_err(|_| E::custom(QuantityError::Overflow))
+    }
+
     fn visit_i64<E: Error>(self, number: i64) -> Result<Scalar, E> {
         u64::try_from(number)
             .map(Scalar::Number)

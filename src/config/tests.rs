@@ -101,6 +101,8 @@ fn unknown_key_error_has_its_line_and_the_valid_keys() {
 fn invalid_value_error_has_its_key_and_line() {
     let error = error_of("    virtual_nodes: 128", "    virtual_nodes: many");
     assert_says(&error, "cluster.partitioning.virtual_nodes", 13, &["many", "whole number"]);
+    let error = parse("cluster:\n  raft: {priority: 300}\n").unwrap_err();
+    assert_says(&error, "cluster.raft.priority", 2, &["300", "0 to 255"]);
     let error = error_of("  node_id: 1", "  node_id: 0");
     assert_says(&error, "cluster.node_id", 2, &["use 1 or more"]);
     let error = error_of("\"0.0.0.0:9093\"", "\"here\"");
@@ -177,7 +179,9 @@ fn sizes_can_have_units() {
     for wrong in ["500.000", "-1", "2 bicycles"] {
         assert!(with(wrong).unwrap_err().to_string().contains("a whole number"), "{wrong}");
     }
-    assert!(with("99999999999TiB").unwrap_err().to_string().contains("too large"));
+    for huge in ["99999999999TiB", "18446744073709551616"] {
+        assert!(with(huge).unwrap_err().to_string().contains("too large"), "{huge}");
+    }
 }
 
 #[test]
@@ -278,6 +282,8 @@ fn utf16_byte_order_marks_and_crlf_are_accepted() {
         PUBLISHED.replace('\n', "\r\n").into_bytes(),
         PUBLISHED.replace(": 1\n", ": 1\t# a tab\n").into_bytes(),
         PUBLISHED.replace("node_id: 1", "node_id: \"1\"").into_bytes(),
+        PUBLISHED.replace("node_id: 1", "!!str node_id: !!int \"1\"").into_bytes(),
+        format!("!own application: !Ref name\n{PUBLISHED}").into_bytes(),
     ];
     for bytes in saved {
         assert_eq!(parse(&decode(&bytes).unwrap()), Ok(expected.clone()), "{:?}", &bytes[..60]);

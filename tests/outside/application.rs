@@ -7,7 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let node = RaftNode::from_file(std::env::args().nth(1).ok_or("no file")?, KeyValue::default()).await?;
-    // This panics if two providers are enabled.
+    #[expect(deprecated, reason = "applications call it, and it panics if two providers are enabled")]
     rustls::ClientConfig::builder()
         .with_root_certificates(rustls::RootCertStore::empty())
         .with_no_client_auth();
