@@ -10,7 +10,7 @@ use llvm_profparser::{Counter, CounterType, ExprKind, Expression, RegionKind};
 use crate::condition::{Branch, Catalog, Place, Position};
 
 /// Version of LLVM's raw profiles. The parser only distinguishes versions that are older than any supported rustc.
-const VERSION: u64 = 10;
+const VERSION: u64 = 11;
 
 /// The functions of a program that have conditions of the library. A generic one occurs once for each instance.
 pub struct Mapping(Vec<Function>);
