@@ -19,7 +19,9 @@ const profile = mkdtempSync(join(tmpdir(), 'report-browser-'));
 const browser = spawn(
   program,
   [
-    '--headless', '--no-sandbox', '--disable-gpu', '--disable-quic', '--no-first-run',
+    // Chromium does not start as root with its sandbox.
+    ...(process.getuid?.() === 0 ? ['--no-sandbox'] : []),
+    '--headless', '--disable-gpu', '--disable-quic', '--no-first-run',
     '--disable-background-networking', '--disable-component-update', '--disable-sync',
     '--remote-debugging-pipe', `--user-data-dir=${profile}`, 'about:blank',
   ],
