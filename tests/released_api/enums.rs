@@ -28,7 +28,7 @@ macro_rules! non_exhaustive {
 /// Names the fields of each `#[non_exhaustive]` variant, which may gain fields.
 macro_rules! non_exhaustive_variants {
     ($($enum:ty { $($variant:ident { $($field:ident),* }),* $(,)? })*) => {
-        $(#[allow(clippy::unneeded_wildcard_pattern, reason = "naming a field shows that it exists")]
+        $(#[expect(clippy::unneeded_wildcard_pattern, reason = "naming a field shows that it exists")]
         const _: fn($enum) -> bool = |value| {
             type Enum = $enum;
             matches!(value, $(Enum::$variant { $($field: _,)* .. })|*)
