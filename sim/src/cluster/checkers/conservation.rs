@@ -32,7 +32,7 @@ impl Conservation {
         let wait = if let Request::Ask { ask: PartitionRequest::Consume(consume), .. } = request {
             consume.wait
         } else {
-            request.exchange().map_or_default(|exchange| exchange.wait)
+            Duration::ZERO
         };
         if id.value() < RESERVED {
             self.open.entry(node).or_default().insert(id, now.saturating_add(wait));
