@@ -107,6 +107,8 @@ pub use self::api::{
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
     Unfitness, WriteBatch,
 };
+#[cfg(feature = "quic-base")]
+pub(crate) use self::divergence::fingerprint::Fingerprint;
 pub use self::interface::input::NodeInput;
 pub use self::interface::job::NodeJob;
 pub use self::interface::machine::NodeMachine;

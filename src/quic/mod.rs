@@ -130,9 +130,9 @@ pub use {
 };
 
 pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
-pub(crate) use self::node::{
-    boxed::OnEvent, clients::OperatorSource, control::NodeControl, settings::NodeSettings,
-};
+#[cfg(feature = "config-base")]
+pub(crate) use self::node::boxed::OnEvent;
+pub(crate) use self::node::{clients::OperatorSource, control::NodeControl, settings::NodeSettings};
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
 pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};

@@ -29,6 +29,7 @@ use crate::node::Config;
 pub struct TestClusterBuilder {
     nodes: u64,
     configure: Vec<Configure>,
+    allows_divergence: bool,
 }
 
 impl TestCluster {
@@ -52,7 +53,7 @@ impl TestCluster {
 
     /// Returns a builder for a cluster with other settings, or whose state machines depend on the node ID.
     pub fn builder(nodes: u64) -> TestClusterBuilder {
-        TestClusterBuilder { nodes, configure: Vec::new() }
+        TestClusterBuilder { nodes, configure: Vec::new(), allows_divergence: false }
     }
 }
 
@@ -67,6 +68,11 @@ impl TestClusterBuilder {
     ) -> TestClusterBuilder {
         self.configure.push(Box::new(configure));
         self
+    }
+
+    /// Lets the test pass although the state machines of its nodes differ, because it tests what happens then.
+    pub fn allow_divergence(self) -> TestClusterBuilder {
+        TestClusterBuilder { allows_divergence: true, ..self }
     }
 
     /// Starts the cluster like [`TestCluster::start`]. `state_machine` gets the ID of the node that starts.
@@ -93,7 +99,9 @@ impl TestClusterBuilder {
     where
         S: StateMachine + Send + 'static,
     {
-        Ok(TestCluster::new(Settings::new(self.nodes, self.configure)?, boxed(state_machine)))
+        let mut cluster = TestCluster::new(Settings::new(self.nodes, self.configure)?, boxed(state_machine));
+        cluster.checks_replicas = !self.allows_divergence;
+        Ok(cluster)
     }
 }
 

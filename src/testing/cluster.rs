@@ -27,6 +27,8 @@ use crate::quic::{
 
 /// Maximum time for which a call waits for the nodes.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time for which a shutdown waits until the nodes have hashed their states.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks while it waits.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -40,9 +42,14 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// unless they are no quorum. The clients of the cluster then no longer use their connections to the lost node, so the next write of
 /// the test does not end with an unknown outcome. After a crash or an isolation, partitions fail over about two seconds later.
 ///
+/// **A test fails if the state machines of its nodes diverge.** Answers are compared at once. States of up to 256 KiB are
+/// compared about once per second, and [`shutdown`](Self::shutdown) waits for the comparison of the final one. A larger state is
+/// compared at most every 5 s, and counts if a quorum contradicts one node.
+///
 /// # Panics
 ///
-/// A method that takes a node ID panics if the cluster has no such node.
+/// A method that takes a node ID panics if the cluster has no such node. Dropping the cluster panics if its replicas have diverged,
+/// unless that is [allowed](super::TestClusterBuilder::allow_divergence).
 ///
 /// # Examples
 ///
@@ -79,6 +86,8 @@ pub struct TestCluster {
     /// A start in progress. It continues if the call that has begun it is cancelled.
     starting: Option<(u64, JoinHandle<Result<Process, TestClusterError>>)>,
     external_clients: Mutex<Vec<WeakClient>>,
+    /// Whether a divergence has yet to fail the test.
+    pub(super) checks_replicas: bool,
 }
 
 impl TestCluster {
@@ -90,6 +99,7 @@ impl TestCluster {
             isolated: BTreeSet::new(),
             starting: None,
             external_clients: Mutex::default(),
+            checks_replicas: true,
         }
     }
 
@@ -284,16 +294,17 @@ impl TestCluster {
     ///
     /// # Errors
     ///
-    /// Returns the reason if a node had stopped by itself. The other nodes are still shut down.
+    /// Fails if the replicas have diverged, or with the reason if a node had stopped by itself. All nodes are still shut down.
     pub async fn shutdown(mut self) -> Result<(), TestClusterError> {
         let mut result = self.finish_start().await;
+        self.wait_for_comparison().await;
         // The clients need a quorum to release their locks.
         let clients = self.processes.values().flat_map(|process| process.control.clients());
         JoinSet::from_iter(clients.map(|client| async move { client.shutdown().await })).join_all().await;
         for id in Vec::from_iter(self.processes.keys().copied()) {
             result = result.and(self.stop_process(id).await);
         }
-        result
+        self.check_replicas().and(result)
     }
 
     /// Starts a node with settings that `adjust` changes. Kills its earlier process, if there is one.
@@ -346,6 +357,29 @@ impl TestCluster {
         }
         self.processes.remove(&id);
         Ok(())
+    }
+
+    /// Waits until the connected nodes have hashed their latest state, if they can.
+    async fn wait_for_comparison(&self) {
+        let deadline = Instant::now() + COMPARISON_TIMEOUT;
+        let is_due = || self.connected().any(|(id, _)| self.settings.replicas.is_due(id));
+        while self.checks_replicas
+            && self.connected().count() > 1
+            && self.has_quorum()
+            && is_due()
+            && Instant::now() < deadline
+        {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Reports a divergence once.
+    fn check_replicas(&mut self) -> Result<(), TestClusterError> {
+        let is_checked = core::mem::take(&mut self.checks_replicas);
+        match self.settings.replicas.divergence() {
+            Some(what) if is_checked => Err(TestClusterError::Diverged { what }),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Waits until the cluster can do without a node that is gone.
@@ -406,6 +440,16 @@ impl TestCluster {
     #[track_caller]
     fn assert_exists(&self, id: u64) {
         self.settings.port(id);
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        if let Err(error) = self.check_replicas()
+            && !std::thread::panicking()
+        {
+            panic!("{error}");
+        }
     }
 }
 

@@ -44,6 +44,15 @@ pub enum TestClusterError {
         /// Why it does not run.
         error: RaftNodeError,
     },
+    /// The state machines of two nodes differ. The nodes have stopped.
+    #[error(
+        "the replicas have diverged: {what}; check that `apply` is deterministic, and that a snapshot restores the whole state"
+    )]
+    #[non_exhaustive]
+    Diverged {
+        /// Description of the nodes, and of the place in the log.
+        what: String,
+    },
     /// The cluster has not reached a state in time. Its nodes keep running.
     #[error("{what} after {} s", waited.as_secs())]
     #[non_exhaustive]

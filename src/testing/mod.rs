@@ -10,6 +10,7 @@ mod cable;
 mod cluster;
 mod error;
 mod process;
+mod replicas;
 mod settings;
 
 pub use self::builder::TestClusterBuilder;
@@ -17,3 +18,5 @@ pub use self::builder::TestClusterBuilder;
 pub use self::cable::Cable;
 pub use self::cluster::TestCluster;
 pub use self::error::TestClusterError;
+#[doc(hidden)]
+pub use self::replicas::Replicas;

@@ -13,7 +13,7 @@ use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, StartOptions};
 use crate::partition::metadata::NodeState;
 use crate::quic::{
-    BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OnEvent, OperatorSource, RaftNode,
+    BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OperatorSource, RaftNode,
     RaftNodeError, SharedSettings,
 };
 
@@ -50,6 +50,7 @@ impl Process {
             };
             Ok(attached.attach(environment?))
         });
+        let observer = cluster.replicas.observer(builder.config.id);
         let hosts_partitions_as = builder.config.partitioning.as_ref().map(|_| builder.config.id);
         // The nodes take turns, in case a request for votes arrives before the bootstrap. A recording could not replay this.
         let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
@@ -61,9 +62,8 @@ impl Process {
         };
         let operator = OperatorSource::Given(Box::new(cluster.credentials(Caller::Operator)?));
         let directory = Some(Arc::clone(&cluster.directory));
-        let node =
-            RaftNode::launch(settings, operator, directory, Box::new((state_machine, OnEvent(|_| ()))))
-                .map_err(|error| TestClusterError::Node { id, error })?;
+        let node = RaftNode::launch(settings, operator, directory, Box::new((state_machine, observer)))
+            .map_err(|error| TestClusterError::Node { id, error })?;
         Ok(Process {
             control: node.control(),
             watched: node.watched(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::error::TestClusterError;
+use super::replicas::Replicas;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
@@ -28,6 +29,7 @@ pub(super) struct Settings {
     ports: SortedMap<u64, Port>,
     pub(super) directory: Arc<TempDir>,
     pub(super) authority: Authority,
+    pub(super) replicas: Replicas,
     configure: Vec<Configure>,
 }
 
@@ -52,7 +54,13 @@ impl Settings {
             ports.insert(id, Port { address: socket.local_addr()?, socket });
         }
         let directory = Arc::new(TempDir::with_prefix("rivven-test-")?);
-        Ok(Settings { ports, directory, authority: Authority::generate(CLUSTER)?, configure })
+        Ok(Settings {
+            ports,
+            directory,
+            authority: Authority::generate(CLUSTER)?,
+            replicas: Replicas::default(),
+            configure,
+        })
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> {

@@ -19,5 +19,7 @@
 
 pub(super) mod audits;
 pub(super) mod comparison;
+#[cfg(feature = "quic-base")]
+pub(super) mod fingerprint;
 pub(super) mod state_hash;
 pub(super) mod verdict;

@@ -27,6 +27,23 @@ impl<S: StateMachine> Node<S> {
         &self.core.cx.cluster_state
     }
 
+    /// Returns the recent hashes of the state machine, for a test.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn fingerprints(&self) -> Vec<crate::node::Fingerprint> {
+        let core = self.core();
+        crate::node::Fingerprint::all(
+            &core.state.comparison,
+            core.cx.applied,
+            core.cx.metadata().feature_level(),
+        )
+    }
+
+    /// Checks whether the state may have changed since the nodes last compared it.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn awaits_comparison(&self) -> bool {
+        self.core().state.comparison.is_due
+    }
+
     /// Returns the number of open sessions, as of the last entry that this node has applied.
     ///
     /// The number never exceeds [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).

@@ -12,7 +12,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::RaftNodeError;
 use rivven_cluster::state_machine::{RestoreError, StateMachine};
-use rivven_cluster::testing::{TestCluster, TestClusterError};
+use rivven_cluster::testing::{TestCluster, TestClusterBuilder, TestClusterError};
 use rivven_cluster::{ClientError, Consumer, KeyValue, PartitionManager, Producer};
 
 use crate::quic::harness::{poll, socket_address, status};
@@ -230,4 +230,56 @@ async fn invalid_settings_are_refused_with_a_reason() {
     let builder = TestCluster::builder(2).configure(|config| config.timing.heartbeat_interval = HOUR);
     let error = builder.start(|_| KeyValue::default()).await.unwrap_err();
     assert_matches!(error, TestClusterError::Node { id: 1, .. }, "{error}");
+}
+
+/// A state machine that puts the ID of its node into its answers, or only into its state.
+struct Personal {
+    node: u8,
+    answers_with_it: bool,
+    state: Bytes,
+}
+
+impl StateMachine for Personal {
+    fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
+        self.state = vec![self.node].into();
+        if self.answers_with_it { self.state.clone() } else { Bytes::new() }
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.state.clone()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.state = Bytes::copy_from_slice(snapshot);
+        Ok(())
+    }
+}
+
+/// Returns a cluster all of whose nodes have applied one command differently.
+async fn diverged(builder: TestClusterBuilder, answers_with_it: bool) -> Result<TestCluster, Box<dyn Error>> {
+    let personal =
+        move |id: u64| Personal { node: id.to_le_bytes()[0], answers_with_it, state: Bytes::new() };
+    let cluster = builder.start(personal).await?;
+    let index = cluster.client(1).propose("command".into()).await?.at.index;
+    for id in 1..=2 {
+        cluster.client(id).wait_applied(index).await?;
+    }
+    Ok(cluster)
+}
+
+#[tokio::test]
+#[should_panic(expected = "has other answers between index")]
+async fn answers_that_differ_fail_a_test_that_ends_at_once() {
+    drop(diverged(TestCluster::builder(2), true).await.expect("it starts"));
+}
+
+#[tokio::test]
+async fn states_that_differ_fail_the_shutdown_unless_that_is_allowed() -> Outcome {
+    let result = diverged(TestCluster::builder(2), false).await?.shutdown().await;
+    assert_matches!(result, Err(TestClusterError::Diverged { what, .. }) if what.contains("another state"));
+    Ok(diverged(TestCluster::builder(2).allow_divergence(), true).await?.shutdown().await?)
 }

@@ -60,10 +60,13 @@ fn state_bytes_max() -> usize {
 pub(in crate::node) struct Comparison {
     /// Hash of all answers since the last mark; `None` if the node has not applied all of these commands.
     pub(in crate::node) answers: Option<u64>,
+    /// The commands that it has applied before its first mark. Nodes begin at different ones, so only tests compare these.
+    #[serde(skip)]
+    pub(super) first_answers: Option<FirstAnswers>,
     /// Whether there may have been a command since the last mark.
-    is_due: bool,
+    pub(in crate::node) is_due: bool,
     /// Index of the last mark.
-    last: LogIndex,
+    pub(super) last: LogIndex,
     /// Hashes at the last marks. Each with the index of the mark before it, and its own.
     pub(in crate::node) marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
     /// Index of the last mark at which the state was encoded, and its length in bytes.
@@ -76,12 +79,29 @@ pub(in crate::node) struct Comparison {
     pub(in crate::node) difference: Option<Difference>,
 }
 
+/// The hash of the answers to the commands from one index to another.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FirstAnswers {
+    pub(super) from: LogIndex,
+    #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only `testing` reads it"))]
+    pub(super) until: LogIndex,
+    pub(super) hash: u64,
+}
+
 impl Comparison {
     /// Adds the answer to the command at `index`.
     pub(in crate::node) fn add(&mut self, index: LogIndex, answer: &[u8]) {
         self.is_due = true;
         if let Some(hash) = &mut self.answers {
             *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
+        } else {
+            let FirstAnswers { from, hash, .. } =
+                self.first_answers.unwrap_or(FirstAnswers { from: index, until: index, hash: 0 });
+            self.first_answers = Some(FirstAnswers {
+                from,
+                until: index,
+                hash: xxh3_64_with_seed(answer, hash ^ index.value()),
+            });
         }
     }
 
@@ -243,6 +263,7 @@ impl Part for Comparison {
     /// Notes that a snapshot has replaced commands, whose answers this node does not know.
     fn handle_restored(&mut self, _: &mut Context) {
         self.answers = None;
+        self.first_answers = None;
         self.is_due = true;
     }
 }

@@ -1,0 +1,47 @@
+//! The hashes of a node as a test sees them. A test has all nodes at hand, so it need not wait for a verdict.
+
+use super::comparison::{Comparison, FirstAnswers};
+use super::state_hash;
+use crate::application::state_machine::Hashes;
+use crate::base::id::LogIndex;
+
+/// The hashes of the answers in a range of the log, and of the state at its end.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Fingerprint {
+    pub(crate) after: LogIndex,
+    pub(crate) until: LogIndex,
+    hashes: Hashes,
+    feature_level: u16,
+}
+
+impl Fingerprint {
+    /// Returns those at the recent marks, and those of the answers before the first one and since the last one.
+    pub(in crate::node) fn all(
+        comparison: &Comparison,
+        applied: LogIndex,
+        feature_level: u16,
+    ) -> Vec<Fingerprint> {
+        let open = (comparison.last, applied, Hashes { answers: comparison.answers, state: None });
+        let first = comparison.first_answers.map(|FirstAnswers { from, until, hash }| {
+            (from, until, Hashes { answers: Some(hash), state: None })
+        });
+        let ranges = first.into_iter().chain(comparison.marks.iter().copied()).chain([open]);
+        ranges.map(|(after, until, hashes)| Fingerprint { after, until, hashes, feature_level }).collect()
+    }
+
+    pub(crate) fn has_state(&self) -> bool {
+        self.hashes.state.is_some()
+    }
+
+    /// Checks whether another node has had other answers in the same range.
+    pub(crate) fn has_other_answers(&self, other: &Fingerprint) -> bool {
+        self.hashes.answers.zip(other.hashes.answers).is_some_and(|(own, other)| own != other)
+    }
+
+    /// Checks whether its state has differed in more than the order of its bytes.
+    pub(crate) fn has_other_state(&self, other: &Fingerprint) -> bool {
+        let level = self.feature_level.min(other.feature_level);
+        let states = self.hashes.state.zip(other.hashes.state);
+        states.and_then(|(own, other)| state_hash::same_content(own, other, level)) == Some(false)
+    }
+}

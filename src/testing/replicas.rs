@@ -1,0 +1,117 @@
+//! [`Replicas`]: compares the state machines of all nodes of a test.
+//!
+//! The nodes compare their hashes only once per second, which a short test does not wait for. Here, answers are compared as soon
+//! as two nodes have applied the same entries, and states as soon as two have hashed theirs.
+
+use std::sync::{Arc, Mutex};
+
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::primitives::lock;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+use crate::driver::Observer;
+use crate::node::{Event, Fingerprint, Lineage, Node, NotReady, Output};
+
+/// Number of fingerprints that are kept. A node that is further behind is compared at later ones.
+const FINGERPRINTS_MAX: usize = 10_000;
+
+/// What the nodes of one test have computed. Clones refer to the same.
+#[derive(Clone, Default)]
+pub struct Replicas(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The first report of each range, by its end, its start, and whether it has the state.
+    reports: SortedMap<(LogIndex, LogIndex, bool), Report>,
+    /// For each running node, whether it has applied commands since it last hashed its state.
+    is_due: SortedMap<NodeId, bool>,
+    divergence: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+struct Report {
+    node: NodeId,
+    /// A cluster that was recovered or founded again has other entries at the same indexes.
+    lineage: Option<Lineage>,
+    fingerprint: Fingerprint,
+}
+
+impl Replicas {
+    /// Returns the observer for one process of a node.
+    pub fn observer<S: StateMachine>(&self, node: NodeId) -> impl Observer<S> + Send + use<S> {
+        Reporter { replicas: self.clone(), node, reported: Vec::new(), difference: None }
+    }
+
+    /// Describes the first divergence, if there is one.
+    #[must_use]
+    pub fn divergence(&self) -> Option<String> {
+        lock(&self.0).divergence.clone()
+    }
+
+    /// Checks whether a node has yet to hash the state after its last command.
+    pub(super) fn is_due(&self, node: NodeId) -> bool {
+        lock(&self.0).is_due.get(&node) == Some(&true)
+    }
+}
+
+impl State {
+    fn add(&mut self, report: Report) {
+        let Report { node, fingerprint: own, .. } = report;
+        let first = self.reports.entry((own.until, own.after, own.has_state())).or_insert(report);
+        if first.lineage != report.lineage {
+            *first = report;
+        }
+        let place = if own.has_other_answers(&first.fingerprint) {
+            Some(format!("other answers between index {} and {}", own.after, own.until))
+        } else if own.has_other_state(&first.fingerprint) {
+            Some(format!("another state at index {}", own.until))
+        } else {
+            None
+        };
+        if let Some(place) = place {
+            let other = if first.node == node {
+                "before its restart".to_owned()
+            } else {
+                format!("node {}", first.node)
+            };
+            self.divergence.get_or_insert(format!("node {node} has {place} than {other}"));
+        }
+        if self.reports.len() > FINGERPRINTS_MAX {
+            self.reports.pop_first();
+        }
+    }
+}
+
+struct Reporter {
+    replicas: Replicas,
+    node: NodeId,
+    reported: Vec<Fingerprint>,
+    /// What the node has found itself. It may be only the order of a `HashMap`.
+    difference: Option<String>,
+}
+
+impl<S: StateMachine> Observer<S> for Reporter {
+    fn output(&mut self, _now: Instant, output: &Output) {
+        if let Output::Event(Event::Diverged(difference)) = output {
+            self.difference = Some(difference.to_string());
+        }
+    }
+
+    fn settled(&mut self, _now: Instant, node: &Node<S>) {
+        let fingerprints = node.fingerprints();
+        let mut state = lock(&self.replicas.0);
+        state.is_due.insert(self.node, node.awaits_comparison());
+        for &fingerprint in fingerprints.iter().filter(|fingerprint| !self.reported.contains(fingerprint)) {
+            state.add(Report { node: self.node, lineage: node.lineage(), fingerprint });
+        }
+        self.reported = fingerprints;
+        // Only the nodes compare large states.
+        if self.difference.is_some()
+            && state.divergence.is_none()
+            && node.health().ready == Err(NotReady::Diverged)
+        {
+            state.divergence = self.difference.take();
+        }
+    }
+}
