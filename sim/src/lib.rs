@@ -3,7 +3,7 @@
 //! | To simulate | Use |
 //! |---|---|
 //! | a rivven cluster | the `rivven-sim` binary, or [`world::run`] |
-//! | your own program that embeds a node | [`Simulation`](application::Simulation), and `docs/test/application.md` |
+//! | your own tokio service, with or without a node | [`Simulation`](application::Simulation), and `docs/test/application.md` |
 //! | your own state machine on a rivven cluster | [`Application`](workload::app::Application) |
 //! | your own store | the [storage suite](storage::suite) |
 //! | your own sans-IO protocol | [`Protocol`](protocol::Protocol), and `docs/test/protocol.md` |
@@ -13,14 +13,15 @@
 //!
 //! # Parts and Cargo features
 //!
-//! Enable only the feature of the part that you use. `application` includes the two before it, and each later one all others.
+//! Enable only the feature of the part that you use. `application` includes the two before it, and `cluster` all others.
 //!
 //! | Part | Simulates | Feature |
 //! |---|---|---|
 //! | [`kit`] | any sans-IO protocol | none |
 //! | [`kit::quic`] | any program that uses quinn | `quic` |
 //! | [`storage`], without redb and the database suite | disks | `storage` |
-//! | [`application`] | any program that embeds a node | `application` |
+//! | [`application`] | any tokio service | `application` |
+//! | [`storage`], as a backend of redb | the disk of a database | `redb` |
 //! | [`cluster`] | complete rivven clusters | `cluster` |
 //! | [`components`] | single components of a node, in small and fast worlds | `cluster` |
 //! | the binary, and progress bars | | `cli` (default) |
@@ -45,7 +46,7 @@
 //! | | `workload`, `checkers` | the built-in application and its clients; the invariants |
 //! | | `observe`, `search` | coverage marks; `sweep` and `merge` |
 //! | | `releases`, `flight` | nodes of earlier releases; the replay of flight recordings |
-//! | `application` | | the scheduler and the API for programs that embed a node |
+//! | `application` | | the scheduler and the API for services, with their sockets and files |
 //! | `components` | one for each command | the component worlds, each with a function `play` for one seed |
 //! | `cli` | | the commands of the `rivven-sim` binary |
 #![warn(unused_qualifications)]

@@ -1,18 +1,21 @@
 //! Finds the first step in which two runs of the same seed differ.
 
-use super::journal::{Outcome, name_of, seconds};
+use super::journal::Outcome;
+use super::log::seconds;
 
 /// Sources of nondeterminism that no seed controls.
-const CAUSES: &str = "\
-    Look there, and shortly before, for the iteration order of a `HashMap` or `HashSet`, `std::time`, an `Instant` that is logged or\n\
-    leaves its process, random numbers that do not come from `Host::random`, a thread, and a value that outlives a run.";
+const CAUSES: &str = "Look there, and shortly before, for a thread, `spawn_blocking`, and a `static` or another value that outlives a run.";
+/// Those that the seeded standard library removes.
+const CAUSES_IN_STD: &str = "\
+    The order of a `HashMap` or `HashSet`, `std::time`, random numbers and an `Instant` that leaves its process are causes, too,\n\
+    also in a dependency. To seed them, add the crate `rivven-seeded-std`, and call `Simulation::seeded_std`.";
 /// Those that the seed controls under `tokio_unstable`.
 const CAUSES_IN_TOKIO: &str = "\
     This build does not seed tokio, so a `select!` without `biased;` and a `watch` channel with several receivers are causes, too.\n\
     To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
 
 /// Describes the first difference between two runs, with its host, its time and the likely causes.
-pub(super) fn describe(first: &Outcome, second: &Outcome) -> Option<String> {
+pub(super) fn describe(first: &Outcome, second: &Outcome, seeds_std: bool) -> Option<String> {
     let same = first.steps.iter().zip(&second.steps).take_while(|(one, other)| one == other).count();
     // If one run has a step that the other one lacks, that is the earlier of the two.
     let step = [first, second]
@@ -24,7 +27,7 @@ pub(super) fn describe(first: &Outcome, second: &Outcome) -> Option<String> {
         lines.push(format!(
             "Two runs first differ at {}, in a step of {}:",
             seconds(step.at),
-            name_of(step.actor)
+            first.plan.name_of(step.actor)
         ));
         let [ones, others] =
             [first, second].map(|run| run.picture.lines(step.at * 1000, (step.at + 1) * 1000));
@@ -51,6 +54,9 @@ pub(super) fn describe(first: &Outcome, second: &Outcome) -> Option<String> {
         return None;
     }
     lines.push(CAUSES.to_owned());
+    if !seeds_std {
+        lines.push(CAUSES_IN_STD.to_owned());
+    }
     if !cfg!(tokio_unstable) {
         lines.push(CAUSES_IN_TOKIO.to_owned());
     }

@@ -15,9 +15,13 @@ pub(super) const REPETITIONS: u64 = 10;
 const ATTEMPTS: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
 const SHRINKING_TIME: u64 = 1_000_000;
+/// Factor by which it may take longer without nodes, which cost most of the real time.
+const WITHOUT_NODES: u64 = 5;
+/// Time for which a smaller plan may run beyond the original failure, in milliseconds.
+const OVERTIME: u64 = 5000;
 /// Limits of the number of plans that it tries.
 const PLANS_MIN: u64 = 8;
-const PLANS_MAX: u64 = 60;
+const PLANS_MAX: u64 = 100;
 
 /// What further runs have shown about a failure.
 pub(super) struct Explanation {
@@ -45,6 +49,8 @@ impl Explanation {
         if original.cause() == Some(&Cause::Watchdog) {
             return Explanation::of_one_run(original);
         }
+        let seed = original.plan.seed;
+        let original = runner.warmed_up(original, || runner.run_seed(seed));
         let nondeterminism = repeat(runner, &original);
         let shrunk = match nondeterminism.as_ref().map(|found| found.failures) {
             None => shrink(runner, &original, 1),
@@ -57,7 +63,7 @@ impl Explanation {
 
 fn repeat(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second = runner.run_seed(original.plan.seed);
-    let difference = difference::describe(original, &second)?;
+    let difference = difference::describe(original, &second, runner.settings.seeds_std())?;
     let further = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
     let failures = [second]
         .into_iter()
@@ -69,21 +75,24 @@ fn repeat(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
 
 /// Returns the run of the smallest plan that fails like `original` in one of `attempts` runs.
 fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome> {
-    if original.plan.faults.is_empty() {
+    if original.plan.faults.is_empty() && original.plan.history.is_none() {
         return None;
     }
     let smallest = RefCell::new(None);
+    let until = original.ended_at + OVERTIME;
     let fails = |plan: &Plan| {
         if *plan == original.plan {
             return Some(((), reached(original)));
         }
-        let outcome =
-            (0..attempts).map(|_| runner.run_plan(plan)).find(|run| run.cause() == original.cause())?;
+        let outcome = (0..attempts)
+            .map(|_| runner.run_plan(plan, until))
+            .find(|run| run.cause() == original.cause())?;
         let reached = reached(&outcome);
         smallest.replace(Some(outcome));
         Some(((), reached))
     };
-    let plans = (SHRINKING_TIME / attempts / original.ended_at.max(1)).clamp(PLANS_MIN, PLANS_MAX);
+    let time = if runner.settings.hosts == 0 { WITHOUT_NODES * SHRINKING_TIME } else { SHRINKING_TIME };
+    let plans = (time / attempts / until).clamp(PLANS_MIN, PLANS_MAX);
     shrink_any(&original.plan, (), plans, &fails);
     smallest.take()
 }

@@ -1,36 +1,27 @@
-//! The result of a simulation: a [`Summary`], or a [`Failure`] with its text and its files.
+//! [`Failure`]: the text and the files of a simulation that has failed.
 
 use core::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::explanation::{Explanation, REPETITIONS};
 use super::invocation::{Invocation, PLAN, SEED, quote};
-use super::journal::{Cause, Defect, Outcome, seconds};
-use super::plan::FIRST_SCRIPTED;
+use super::journal::{Cause, Defect, Outcome};
+use super::log::seconds;
+use super::plan::{FIRST_SCRIPTED, Plan};
+use super::summary::Summary;
 use crate::kit::faults::Window;
 use crate::kit::report::{Caption, Verdict, html};
 
-/// The result of a simulation whose seeds have all passed.
-#[derive(Clone, Debug)]
-pub struct Summary {
-    pub(super) nondeterminism: Option<String>,
-}
-
-impl Summary {
-    /// Describes where two runs of the first seed have differed, if they have.
-    #[must_use]
-    pub fn nondeterminism(&self) -> Option<&str> {
-        self.nondeterminism.as_deref()
-    }
-}
-
-/// A seed that has failed. `Display` and `Debug` print the complete explanation.
+/// A seed that has failed, or a [situation](super::Simulation::sometimes) that no seed has reached. `Display` and `Debug` print
+/// the complete explanation.
 #[derive(Clone)]
 pub struct Failure {
     seed: u64,
     trace_hash: u64,
     plan: String,
     timeline: Option<PathBuf>,
+    log: Option<PathBuf>,
     text: String,
 }
 
@@ -44,7 +35,7 @@ pub(super) enum Source {
 }
 
 impl Failure {
-    /// Formats an explanation, and writes its plan and its timeline.
+    /// Formats an explanation, and writes its plan, its timeline and its log.
     pub(super) fn new(explanation: &Explanation, source: &Source, invocation: &Invocation) -> Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
         let (shown, seed) = (shrunk.as_ref().unwrap_or(original), original.plan.seed);
@@ -60,8 +51,10 @@ impl Failure {
                 describe(defect_of(shrunk))
             ));
         }
-        parts.push(list("Faults", shown.faults.iter().map(describe_fault)));
-        parts.push(list("Last events", shown.last_events.iter().cloned()));
+        let faults = shown.faults.iter().map(|window| describe_fault(&shown.plan, window));
+        let history = shown.plan.describe_history().map(|text| format!("  {text}"));
+        parts.push(list("Faults", faults.chain(history)));
+        parts.push(list("Last events", shown.log.last_events(|lane| shown.plan.label(lane)).into_iter()));
         if let Some(backtrace) = &defect_of(shown).backtrace {
             parts.push(format!("Backtrace:\n{backtrace}"));
         }
@@ -84,13 +77,29 @@ impl Failure {
         }
         let timeline = invocation
             .save(&format!("{name}.html"), &html(&shown.picture, &caption(shown, invocation, repeat)));
-        lines.push(format!(
-            "Timeline:   {}",
-            timeline.as_ref().map_or_else(ToString::to_string, |path| path.display().to_string())
-        ));
+        let log = invocation.save(&format!("{name}.log"), &shown.log_text());
+        lines.push(format!("Timeline:   {}", describe_file(&timeline)));
+        lines.push(format!("Log:        {}", describe_file(&log)));
         lines.push(format!("Trace hash: {trace_hash:016x}"));
         parts.push(lines.join("\n"));
-        Failure { seed, trace_hash, plan, timeline: timeline.ok(), text: parts.join("\n\n") }
+        Failure { seed, trace_hash, plan, timeline: timeline.ok(), log: log.ok(), text: parts.join("\n\n") }
+    }
+
+    /// Explains that no seed has reached some situations. `plan` has the first seed.
+    pub(super) fn of_unreached(summary: &Summary, plan: &Plan) -> Option<Failure> {
+        let unreached = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
+        let texts = Vec::from_iter(unreached.map(|situation| format!("{:?}", situation.text)));
+        if texts.is_empty() {
+            return None;
+        }
+        let text = format!(
+            "no seed has an event that contains {}, so the test has not tested that.\n{summary}\n\
+             Compare the text with your `tracing` events in the log of one seed ({SEED}={}), or let the random faults last longer.",
+            texts.join(" or "),
+            plan.seed
+        );
+        let trace_hash = summary.trace_hash();
+        Some(Failure { seed: plan.seed, trace_hash, plan: plan.to_text(), timeline: None, log: None, text })
     }
 
     /// Returns the seed.
@@ -115,6 +124,12 @@ impl Failure {
     #[must_use]
     pub fn timeline(&self) -> Option<&Path> {
         self.timeline.as_deref()
+    }
+
+    /// Returns the path of the text log, unless it could not be written.
+    #[must_use]
+    pub fn log(&self) -> Option<&Path> {
+        self.log.as_deref()
     }
 }
 
@@ -141,10 +156,15 @@ fn describe(defect: &Defect) -> String {
     format!("at {}: {}", seconds(defect.at), defect.text.replace('\n', "\n    "))
 }
 
-fn describe_fault(window: &Window) -> String {
+/// Returns the path of a file, or why it could not be written.
+pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
+    saved.as_ref().map_or_else(ToString::to_string, |path| path.display().to_string())
+}
+
+fn describe_fault(plan: &Plan, window: &Window) -> String {
     let ends = if window.ends == u64::MAX { "the end".to_owned() } else { seconds(window.ends) };
     let origin = if window.id >= FIRST_SCRIPTED { " (scripted)" } else { "" };
-    format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), window.fault)
+    format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), plan.describe(&window.fault))
 }
 
 fn list(title: &str, lines: impl Iterator<Item = String>) -> String {
@@ -159,6 +179,7 @@ fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Capti
         Cause::Panic(_) => "panic".to_owned(),
         Cause::Error => "error".to_owned(),
         Cause::Deadline => "deadline".to_owned(),
+        Cause::NeverStarted => "never-started".to_owned(),
         Cause::Shutdown => "shutdown".to_owned(),
         Cause::Watchdog => "watchdog".to_owned(),
         Cause::Clock => "clock".to_owned(),

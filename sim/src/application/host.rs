@@ -2,41 +2,45 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::{Observer, StorageError};
 use rivven_cluster::node::{Caller, Config, Event, Halt, Output, StartError};
 use rivven_cluster::primitives::lock;
-use rivven_cluster::quic::{BoxedMachine, EndpointError, LaunchError, NodeBuilder, RaftNodeError};
+use rivven_cluster::quic::{
+    BoxedMachine, EndpointError, LaunchError, NodeBuilder, RaftNodeError, SwimNodeError,
+};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::Instant;
-use rivven_cluster::{RaftNode, StateMachine};
+use rivven_cluster::{Client, RaftNode, StateMachine, SwimConfig, SwimNode};
 use tokio::sync::Notify;
 
-use super::journal::{Cause, Journal};
+use super::context::{Context, credentials};
+use super::journal::Cause;
+use super::kernel::Kernel;
 use super::settings::ip_address;
 use crate::cluster::app::Recorded;
 use crate::cluster::checkers::{Describe, Rule};
+use crate::cluster::storage::block_device::Device;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
-use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::{Inspect, Probe};
-use crate::cluster::world::hosts::site::{PORT, Site};
-use crate::cluster::world::identities::credentials;
-use crate::kit::faults::Cut;
+use crate::cluster::world::hosts::site::PORT;
+use crate::cluster::world::identities::node_id;
+use crate::kit::faults::{Cut, FaultKind};
 use crate::kit::report::Lane;
 
-/// The machine of one simulated process. [`World::start`](super::World::start) passes it to the program.
+/// The machine of one simulated process. [`World::start`](super::World::start) and [`World::host`](super::World::host) pass
+/// it to the program.
 #[derive(Clone)]
 pub struct Host(Arc<Shared>);
 
 struct Shared {
-    id: u64,
-    config: Config,
-    site: Site,
-    hardware: Hardware,
-    journal: Arc<Journal>,
+    context: Arc<Context>,
+    kernel: Arc<Kernel>,
+    /// `None` on a host that the test has added.
+    config: Option<Config>,
     state: Mutex<State>,
     on_sigterm: Notify,
 }
@@ -54,10 +58,9 @@ struct State {
 impl Host {
     /// Creates the host for a new process, whose seed is `seed`.
     pub(super) fn new(
-        config: Config,
-        site: Site,
-        hardware: Hardware,
-        journal: Arc<Journal>,
+        context: Arc<Context>,
+        kernel: Arc<Kernel>,
+        config: Option<Config>,
         seed: Seed,
     ) -> Host {
         let random = seed.stream("application", 0);
@@ -68,21 +71,25 @@ impl Host {
             has_node: false,
             halt: None,
         });
-        Host(Arc::new(Shared {
-            id: config.id.value(),
-            config,
-            site,
-            hardware,
-            journal,
-            state,
-            on_sigterm: Notify::new(),
-        }))
+        Host(Arc::new(Shared { context, kernel, config, state, on_sigterm: Notify::new() }))
     }
 
     /// Returns the number of the host, from 1. It is also the ID of its node.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.0.id
+        self.0.kernel.id
+    }
+
+    /// Returns the name by which [sockets](super::net) reach the host, such as `node2`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0.kernel.name
+    }
+
+    /// Returns the IP address of the host.
+    #[must_use]
+    pub fn ip(&self) -> IpAddr {
+        ip_address(self.id())
     }
 
     /// Starts the node of this host, where `main` would call `RaftNode::from_file`.
@@ -97,12 +104,56 @@ impl Host {
     ///
     /// # Panics
     ///
-    /// If the caller is not a task of this host, or if the state machine keeps its state in a database.
+    /// If the caller is not a task of this host, or if [`World::host`](super::World::host) has added the host.
     pub async fn node<S>(&self, state_machine: S) -> Result<RaftNode, RaftNodeError>
     where
         S: StateMachine + Send + 'static,
     {
         self.start_node(BoxedMachine::new(state_machine))
+    }
+
+    /// Opens a client of the cluster, where `main` would connect one. It has a timeout of 10 s, and meets the faults of this host.
+    ///
+    /// # Panics
+    ///
+    /// If the caller is not a task of this host, or if the simulation has no nodes.
+    #[must_use]
+    #[track_caller]
+    pub fn client(&self) -> Client {
+        self.assert_is_current("open its client");
+        self.0.context.open_client(Caller::Client)
+    }
+
+    /// Starts a gossip member, where `main` would call `SwimNode::new`. Name its seeds like `node1:7946`.
+    ///
+    /// The member has the ID, the address and a certificate of this host. So of `node_id`, `cluster`, `credentials` and
+    /// `bind_addr`, only the port counts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, or if the port is in use.
+    ///
+    /// # Panics
+    ///
+    /// If the caller is not a task of this host.
+    pub async fn swim_node(&self, config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
+        self.assert_is_current("start its member");
+        let address = config.bind_addr;
+        let environment = self.0.context.environment(self.id(), address.port());
+        let environment = environment.map_err(|reason| SwimNodeError::Bind { address, reason })?;
+        let credentials = credentials(Caller::Node(node_id(self.id())));
+        let cluster = credentials.identity().cluster.to_string();
+        let config = SwimConfig { node_id: self.id(), cluster, credentials: Some(credentials), ..config };
+        SwimNode::start_on(&config, environment, Box::new(self.0.kernel.hardware.clock.clone()))
+    }
+
+    /// Returns the block device of this host, for the database of a [state on disk](rivven_cluster::state_machine::Stored).
+    ///
+    /// With the Cargo feature `redb`, it is a backend of redb. Its named files are those of [`fs`](super::fs). Call
+    /// [`evict_cache`](Device::evict_cache) where `main` would call `Stored::prepare_directory`.
+    #[must_use]
+    pub fn device(&self) -> Device {
+        self.0.kernel.device()
     }
 
     /// Returns a future that completes when the process receives SIGTERM.
@@ -125,7 +176,7 @@ impl Host {
     /// Use it for times that leave the process. Each process has its own origin of `tokio::time::Instant`, as on real hosts.
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_millis(self.0.journal.now())
+        Duration::from_millis(self.0.context.journal.now())
     }
 
     /// Returns a random number that follows from the seed. Use it to seed the generator of the application.
@@ -147,29 +198,36 @@ impl Host {
         lock(&self.0.state).halt.clone()
     }
 
+    #[track_caller]
+    fn assert_is_current(&self, action: &str) {
+        let id = self.id();
+        let actor = self.0.context.journal.actor();
+        assert!(actor == Some(Lane::Application(id)), "only the tasks of host {id} can {action}");
+    }
+
     fn start_node(&self, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
-        let Shared { id, hardware, journal, state, .. } = &*self.0;
-        assert!(
-            journal.actor() == Some(Lane::Application(*id)),
-            "only the tasks of host {id} can start its node"
-        );
-        assert!(
-            state_machine.stored().is_none(),
-            "a state on disk cannot run in `Simulation`: simulate it with `Application::machine_on`, or use a `TestCluster`"
-        );
+        let Shared { context, kernel, config, state, .. } = &*self.0;
+        let Kernel { id, name, hardware, .. } = &**kernel;
+        self.assert_is_current("start its node");
+        let Some(config) = config else {
+            panic!("the host {name} has no node, because `World::host` has added it; use `Host::client`");
+        };
         if lock(state).has_node {
             return Err(LaunchError::Storage(StorageError::InUse {
                 place: format!("the disk of host {id}"),
             })
             .into());
         }
-        let has_fault = hardware.has_disk_fault();
-        let started = self.launch(state_machine);
+        let has_fault = hardware.has_disk_fault()
+            || hardware.database_may_fail()
+            || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
+        let started = self.launch(config, state_machine);
+        kernel.settle();
         if let Err(error) = &started
             && !has_fault
             && !is_expected(error)
         {
-            journal.fail(
+            context.journal.fail(
                 Cause::Rule(Rule::Invariant),
                 format!("node {id} cannot start, although its disk has no fault:\n{error}"),
             );
@@ -177,29 +235,32 @@ impl Host {
         started
     }
 
-    fn launch(&self, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
-        let Shared { id, config, site, hardware, state, .. } = &*self.0;
+    fn launch(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
+        let Shared { context, kernel, state, .. } = &*self.0;
+        let Kernel { id, hardware, .. } = &**kernel;
+        let site = &context.site;
         *lock(&hardware.started) += 1;
         let seed = site.seed.child("node", id * 10_000 + *lock(&hardware.started));
         // An earlier node of this process may have left a write in progress.
-        hardware.cut(Cut::Killed, seed.stream("earlier node", 0));
+        hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
         let durable = site.open_disk(*id, *id, hardware).map_err(LaunchError::Storage)?;
         lock(&site.checkers).understands(*id, config.limits.feature_level_max);
         let parts = site.parts(*id, hardware, config, durable, seed).map_err(EndpointError::from)?;
         let bind = SocketAddr::new(ip_address(*id), PORT);
         let builder =
-            NodeBuilder::new(config.clone(), bind, PathBuf::new(), credentials(Caller::Node(config.id), 0));
+            NodeBuilder::new(config.clone(), bind, PathBuf::new(), credentials(Caller::Node(config.id)));
         let is_offloaded = !state_machine.runs_inline();
-        let state_machine = Recorded::new(state_machine, true).without_tickets();
+        let state_machine =
+            Recorded::new(state_machine, true).without_tickets().with_limits(Arc::clone(&context.limits));
         state_machine.update(|condition| condition.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);
             state.has_node = true;
             state.halt = None;
         }
-        let observers = (Probe::new(*id, *id, site.clone(), UnknownMachine), NodeWatch(self.clone()));
-        let (sockets, operator) =
-            (site.client_sockets(*id, hardware, seed), credentials(Caller::Operator, 0));
+        let probe = Probe::new(*id, *id, site.clone(), UnknownMachine);
+        let observers = (probe, (context.replicas.observer(config.id), NodeWatch(self.clone())));
+        let (sockets, operator) = (site.client_sockets(*id, hardware, seed), credentials(Caller::Operator));
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
@@ -224,7 +285,7 @@ fn is_expected(error: &RaftNodeError) -> bool {
 
 impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Host").field("id", &self.0.id).finish_non_exhaustive()
+        f.debug_struct("Host").field("id", &self.id()).finish_non_exhaustive()
     }
 }
 
@@ -240,8 +301,12 @@ struct NodeWatch(Host);
 
 impl<S> Observer<S> for NodeWatch {
     fn output(&mut self, _now: Instant, output: &Output) {
-        let Shared { id, journal, state, .. } = &*self.0.0;
-        if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
+        let Shared { context, kernel, state, .. } = &*self.0.0;
+        let journal = &context.journal;
+        let id = &kernel.id;
+        if let Output::Event(Event::SnapshotUnreadable { reason }) = output
+            && !kernel.hardware.database_may_fail()
+        {
             let text = format!(
                 "the state machine of node {id} cannot restore the snapshot of its leader:\n{reason}"
             );
@@ -249,8 +314,10 @@ impl<S> Observer<S> for NodeWatch {
         }
         let Output::Event(Event::Halted { reason }) = output else { return };
         lock(state).halt = Some(reason.to_string());
-        journal.remember(Lane::Node(*id), &format!("halts: {reason}"));
-        if matches!(reason, Halt::StateMachineFailed(_)) {
+        journal.remember(Lane::Node(*id), format!("halts: {reason}"));
+        if matches!(reason, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. })
+            && !kernel.hardware.database_may_fail()
+        {
             journal.fail(Cause::Rule(Rule::Invariant), format!("node {id} halts: {reason}"));
         }
     }

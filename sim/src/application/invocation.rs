@@ -54,7 +54,7 @@ impl Invocation {
         Invocation { directory: root.join("rivven-sim").join(target).join(file_name), name, command }
     }
 
-    /// Writes a file about a failure, and returns its path.
+    /// Writes a file about a run, and returns its path.
     pub(super) fn save(&self, name: &str, text: &str) -> io::Result<PathBuf> {
         let path = self.directory.join(name);
         let written = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));

@@ -3,14 +3,17 @@
 //! The watchdog reads it while the thread of the run hangs, so no lock in here is held while code of the application runs.
 
 use core::panic::Location;
+use core::task::{Context, Poll, Waker};
 use std::backtrace::Backtrace;
-use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::primitives::lock;
 
+use super::log::{Line, Log};
 use super::plan::Plan;
-use crate::kit::faults::Window;
+use super::tally::Tally;
+use crate::kit::faults::{Effects, Window};
 use crate::kit::report::{Kind, Lane, Picture, SharedPicture};
 use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
@@ -18,22 +21,22 @@ use crate::kit::trace::Trace;
 
 /// Number of events that a timeline keeps.
 const PICTURE_EVENTS: usize = 100_000;
-/// Number of events that a failure prints.
-const LAST_EVENTS: usize = 12;
 
 /// Times are in milliseconds.
 pub(super) struct Journal {
     pub(super) trace: Arc<Mutex<Trace>>,
     picture: SharedPicture,
+    /// The simulated clocks read this without a lock.
+    now: AtomicU64,
     state: Mutex<State>,
 }
 
 struct State {
-    now: u64,
-    /// The lane of the code that is running, or `None` while a process is dropped.
-    actor: Option<Lane>,
-    /// Whether the events of the application are left out.
-    is_quiet: bool,
+    /// The lane of the code that is running.
+    actor: Lane,
+    mode: Mode,
+    /// Ends the present step if a crash interrupts it.
+    step: Option<Waker>,
     /// Number of steps that have begun.
     progress: u64,
     /// Calls of the test that wait for a resource.
@@ -42,14 +45,26 @@ struct State {
     outcome: Outcome,
 }
 
+/// What counts of the code that is running.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Mode {
+    Everything,
+    /// Its panics count, but not its events: tokio drops the tasks of a process in an order that no seed controls.
+    Quiet,
+    /// Nothing counts, because these are the destructors of a process that was killed.
+    Killed,
+    /// Nothing counts, because the process has crashed in the middle of this step.
+    Interrupted,
+}
+
 /// What is left of a run.
 pub(super) struct Outcome {
     pub(super) defect: Option<Defect>,
     /// The steps that have added to the trace.
     pub(super) steps: Vec<Step>,
     pub(super) picture: Picture,
-    /// The latest events of the application and of the faults, as lines.
-    pub(super) last_events: VecDeque<String>,
+    pub(super) log: Log,
+    pub(super) tally: Tally,
     /// The random faults, at the times of the plan.
     pub(super) plan: Plan,
     /// All faults that have begun, at the times of the run. The end of one that is still active is `u64::MAX`.
@@ -84,6 +99,8 @@ pub(super) enum Cause {
     Error,
     Rule(Rule),
     Deadline,
+    /// A host has not got its program to run.
+    NeverStarted,
     /// A process has ignored SIGTERM.
     Shutdown,
     /// A step has not ended.
@@ -93,31 +110,39 @@ pub(super) enum Cause {
 }
 
 impl Journal {
-    pub(super) fn new(plan: Plan) -> Journal {
+    /// Creates the journal of a run, which looks for the events that show these situations.
+    pub(super) fn new(plan: Plan, situations: &[String]) -> Journal {
         let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS)));
         let state = State {
-            now: 0,
-            actor: Some(Lane::Test),
-            is_quiet: false,
+            actor: Lane::Test,
+            mode: Mode::Everything,
+            step: None,
             progress: 0,
             waits: Vec::new(),
             is_concluded: false,
-            outcome: Outcome::new(plan),
+            outcome: Outcome { tally: Tally::new(situations), ..Outcome::new(plan) },
         };
         let trace = Arc::new(Mutex::new(Trace::new(None, Some(Arc::clone(&picture)))));
-        Journal { trace, picture, state: Mutex::new(state) }
+        Journal { trace, picture, now: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
     pub(super) fn now(&self) -> u64 {
-        lock(&self.state).now
+        self.now.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_now(&self, now: u64) {
-        lock(&self.state).now = now;
+        self.now.store(now, Ordering::Relaxed);
     }
 
+    /// Returns the lane of the code that is running, unless its process has crashed.
     pub(super) fn actor(&self) -> Option<Lane> {
-        lock(&self.state).actor
+        let state = lock(&self.state);
+        matches!(state.mode, Mode::Everything | Mode::Quiet).then_some(state.actor)
+    }
+
+    /// Returns the host of the code that is running, even if its process has crashed.
+    pub(super) fn host(&self) -> u64 {
+        host_of(lock(&self.state).actor)
     }
 
     pub(super) fn progress(&self) -> u64 {
@@ -128,7 +153,7 @@ impl Journal {
     pub(super) fn step<T>(&self, actor: Lane, work: impl FnOnce() -> T) -> T {
         {
             let mut state = lock(&self.state);
-            state.actor = Some(actor);
+            state.actor = actor;
             state.progress += 1;
         }
         let result = work();
@@ -138,35 +163,95 @@ impl Journal {
         }
         let (hash, mut state) = (lock(&self.trace).hash(), lock(&self.state));
         if state.outcome.steps.last().is_none_or(|last| last.hash != hash) {
-            let at = state.now;
-            state.outcome.steps.push(Step { at, actor, hash });
+            state.outcome.steps.push(Step { at: self.now(), actor, hash });
         }
         result
     }
 
-    /// Runs destructors whose events and panics do not count, because a process that is killed would not run them.
-    pub(super) fn unobserved(&self, work: impl FnOnce()) {
-        let actor = lock(&self.state).actor.take();
-        work();
-        lock(&self.state).actor = actor;
+    /// Runs destructors of an actor whose events and panics do not count, because a process that is killed would not run them.
+    pub(super) fn unobserved(&self, actor: Lane, work: impl FnOnce()) {
+        let previous = core::mem::replace(&mut lock(&self.state).actor, actor);
+        self.in_mode(Mode::Killed, work);
+        lock(&self.state).actor = previous;
     }
 
-    /// Runs destructors whose panics count, but whose events do not. tokio drops its tasks in an order that no seed controls.
+    /// Runs destructors whose panics count, but whose events do not.
     pub(super) fn quietly(&self, work: impl FnOnce()) {
-        lock(&self.state).is_quiet = true;
+        self.in_mode(Mode::Quiet, work);
+    }
+
+    fn in_mode(&self, mode: Mode, work: impl FnOnce()) {
+        let previous = core::mem::replace(&mut lock(&self.state).mode, mode);
         work();
-        lock(&self.state).is_quiet = false;
+        lock(&self.state).mode = previous;
     }
 
     pub(super) fn is_quiet(&self) -> bool {
-        lock(&self.state).is_quiet
+        lock(&self.state).mode == Mode::Quiet
     }
 
-    /// Adds an event of the application to the trace, the timeline and the last events.
+    /// Records that the running process has crashed, and ends its step. The tasks that are ready may still be polled once.
+    pub(super) fn interrupt(&self, lane: Lane, text: &str) {
+        self.event(lane, Kind::End, text);
+        let mut state = lock(&self.state);
+        state.mode = Mode::Interrupted;
+        if let Some(step) = state.step.take() {
+            step.wake();
+        }
+    }
+
+    /// Completes when a crash has interrupted the present step.
+    pub(super) fn poll_interrupted(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = lock(&self.state);
+        if state.mode == Mode::Interrupted {
+            return Poll::Ready(());
+        }
+        state.step = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Unwinds the calling task, without a panic message, if its process has crashed in this step. Returns in a destructor that
+    /// already unwinds.
+    pub(super) fn stop_if_interrupted(&self) {
+        let is_interrupted = lock(&self.state).mode == Mode::Interrupted;
+        if is_interrupted && !std::thread::panicking() {
+            std::panic::resume_unwind(Box::new("the process has crashed"));
+        }
+    }
+
+    /// Returns whether a crash has interrupted the last step, and forgets that.
+    pub(super) fn take_interruption(&self) -> bool {
+        core::mem::replace(&mut lock(&self.state).mode, Mode::Everything) == Mode::Interrupted
+    }
+
+    /// Adds an event of a process to the trace, the timeline and the log.
     pub(super) fn event(&self, lane: Lane, kind: Kind, text: &str) {
         self.draw(|picture, at| picture.event(at, lane, kind, text.to_owned()));
         self.hash(lane, text);
-        self.remember(lane, text);
+        self.log(lane, text.to_owned(), false);
+    }
+
+    /// Adds a `tracing` event of the application in the same way. The trace lacks the `prefix` with its level and its spans.
+    pub(super) fn application_event(&self, lane: Lane, prefix: &str, text: &str) {
+        let line = format!("{prefix}{text}");
+        self.draw(|picture, at| picture.event(at, lane, Kind::Output, line.clone()));
+        self.hash(lane, text);
+        self.count(|tally| tally.observe(text));
+        self.log(lane, line, false);
+    }
+
+    /// Adds a `tracing` event of a node to the timeline, and to the log as a detail.
+    pub(super) fn node_event(&self, lane: Lane, text: &str) {
+        self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
+        self.count(|tally| tally.observe(text));
+        self.log(lane, text.to_owned(), true);
+    }
+
+    /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
+    pub(super) fn detail(&self, lane: Lane, text: &str) {
+        self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
+        self.hash(lane, text);
+        self.log(lane, text.to_owned(), true);
     }
 
     /// Adds something to the timeline only. `draw` gets the time in nanoseconds.
@@ -181,29 +266,55 @@ impl Journal {
         lock(&self.trace).record_text(at, format_args!("{lane} {text}"));
     }
 
-    /// Adds an event to the last events only.
-    pub(super) fn remember(&self, lane: Lane, text: &str) {
-        let mut state = lock(&self.state);
-        let line = format!("{:>10}  {lane:<9} {}", seconds(state.now), one_line(text));
-        if state.outcome.defect.is_some() {
-            return;
+    /// Adds an event to the log only. Returns the number of its line, unless the run has failed.
+    pub(super) fn remember(&self, lane: Lane, text: String) -> Option<usize> {
+        self.log(lane, text, false)
+    }
+
+    /// Appends text to a line of the log.
+    pub(super) fn extend_line(&self, number: usize, text: &str) {
+        lock(&self.state).outcome.log.extend_line(number, text);
+    }
+
+    fn log(&self, lane: Lane, text: String, is_detail: bool) -> Option<usize> {
+        let outcome = &mut lock(&self.state).outcome;
+        outcome.defect.is_none().then(|| outcome.log.push(Line { at: self.now(), lane, text, is_detail }))
+    }
+
+    pub(super) fn count(&self, count: impl FnOnce(&mut Tally)) {
+        count(&mut lock(&self.state).outcome.tally);
+    }
+
+    /// Completes the tally of a run that has ended.
+    pub(super) fn count_faults(&self, effects: &Effects) {
+        let now = self.now();
+        let Outcome { faults, tally, .. } = &mut lock(&self.state).outcome;
+        tally.seeds = 1;
+        tally.simulated = now;
+        for window in faults {
+            tally.faults += 1;
+            if effects.had(window.id) {
+                tally.effective_faults += 1;
+                tally.longest_fault = tally.longest_fault.max(window.ends.min(now) - window.begins);
+            }
         }
-        if state.outcome.last_events.len() == LAST_EVENTS {
-            state.outcome.last_events.pop_front();
-        }
-        state.outcome.last_events.push_back(line);
     }
 
     /// Records that a fault begins or ends.
     pub(super) fn fault(&self, window: &Window, begins: bool) {
-        self.remember(Lane::World, &format!("{}: {}", if begins { "begins" } else { "ends" }, window.fault));
-        let mut state = lock(&self.state);
-        let (now, faults) = (state.now, &mut state.outcome.faults);
+        let fault = self.with_plan(|plan| plan.describe(&window.fault));
+        self.remember(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
+        let faults = &mut lock(&self.state).outcome.faults;
         if begins {
-            faults.push(Window { begins: now, ends: u64::MAX, ..window.clone() });
+            faults.push(Window { begins: self.now(), ends: u64::MAX, ..window.clone() });
         } else if let Some(begun) = faults.iter_mut().rfind(|begun| begun.id == window.id) {
-            begun.ends = now;
+            begun.ends = self.now();
         }
+    }
+
+    /// Names the code in a lane, for a sentence.
+    pub(super) fn name_of(&self, actor: Lane) -> String {
+        self.with_plan(|plan| plan.name_of(actor))
     }
 
     /// Reads or extends the plan of the run.
@@ -228,8 +339,9 @@ impl Journal {
 
     pub(super) fn fail_with_backtrace(&self, cause: Cause, text: String, backtrace: Option<Arc<Backtrace>>) {
         let mut state = lock(&self.state);
-        let at = state.now;
-        state.outcome.defect.get_or_insert(Defect { at, cause, text, backtrace });
+        if state.mode != Mode::Interrupted || cause == Cause::Watchdog {
+            state.outcome.defect.get_or_insert(Defect { at: self.now(), cause, text, backtrace });
+        }
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -246,21 +358,28 @@ impl Journal {
         let outcome = core::mem::replace(&mut state.outcome, Outcome::new(Plan::empty(0, 0)));
         if let Some(defect) = &outcome.defect {
             // The page marks the last event as the violation.
-            picture.event(
-                state.now * MILLISECOND,
-                state.actor.unwrap_or(Lane::World),
-                Kind::Outcome,
-                defect.text.clone(),
-            );
+            picture.event(self.now() * MILLISECOND, state.actor, Kind::Outcome, defect.text.clone());
         }
-        Some(Outcome { picture, ended_at: state.now, ..outcome })
+        Some(Outcome { picture, ended_at: self.now(), ..outcome })
     }
 }
 
 impl Outcome {
     fn new(plan: Plan) -> Outcome {
-        let (steps, last_events, faults) = Default::default();
-        Outcome { defect: None, steps, picture: Picture::new(1), last_events, plan, faults, ended_at: 0 }
+        Outcome {
+            defect: None,
+            steps: Vec::new(),
+            picture: Picture::new(1),
+            log: Log::default(),
+            tally: Tally::default(),
+            plan,
+            faults: Vec::new(),
+            ended_at: 0,
+        }
+    }
+
+    pub(super) fn log_text(&self) -> String {
+        self.log.to_text(|lane| self.plan.label(lane))
     }
 
     pub(super) fn hash(&self) -> u64 {
@@ -287,24 +406,12 @@ impl Drop for Wait<'_> {
     }
 }
 
-/// Names the code in a lane, for a sentence.
-pub(super) fn name_of(actor: Lane) -> String {
-    match actor {
-        Lane::Application(host) | Lane::Node(host) => format!("host {host}"),
-        Lane::Resource(name) => format!("the resource `{name}`"),
-        Lane::Test => "the test".to_owned(),
-        Lane::Client(_) | Lane::Clients | Lane::World => "the simulator".to_owned(),
-    }
+/// Returns the host on which the code of a lane runs. The test and the resources are on host 0.
+pub(super) fn host_of(lane: Lane) -> u64 {
+    if let Lane::Application(host) | Lane::Node(host) = lane { host } else { 0 }
 }
 
-/// Formats milliseconds as seconds.
-pub(super) fn seconds(millis: u64) -> String {
-    format!("{}.{:03} s", millis / 1000, millis % 1000)
-}
-
-/// Shortens a text of the application to one line without control characters.
-fn one_line(text: &str) -> String {
-    const LENGTH_MAX: usize = 200;
-    let shown = text.chars().take(LENGTH_MAX).map(|letter| if letter.is_control() { ' ' } else { letter });
-    shown.chain(text.chars().nth(LENGTH_MAX).map(|_| '…')).collect()
+/// Returns the lane of the program on a host.
+pub(super) fn lane_of(host: u64) -> Lane {
+    if host == 0 { Lane::Test } else { Lane::Application(host) }
 }

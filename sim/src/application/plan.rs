@@ -1,17 +1,15 @@
-//! The random faults of a run: how they are drawn from its seed, and their file.
+//! The random faults of a run, and their file.
 //!
 //! The times in a plan count only while [`World::random_faults`](super::World::random_faults) runs. So the plan does not depend
 //! on how long the scripted parts of a test take, and it stays valid when shrinking changes them.
 
-use core::ops::Range;
+use core::num::NonZeroU16;
 
-use rivven_cluster::primitives::to_u64;
-use rivven_cluster::rng::Stream;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::faults::bursts::{self, collide};
-use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
-use crate::kit::runtime::choice::pick;
+use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::report::Lane;
 use crate::kit::search::shrink::Shrink;
 
 /// Version of the file format.
@@ -20,13 +18,25 @@ const FORMAT: u64 = 1;
 pub(super) const FIRST_SCRIPTED: u64 = 1_000_000_000;
 
 /// The faults that take an application away from the others. Most bugs of applications need one, so most faults are of these kinds.
-const OF_PROCESSES: [FaultKind; 7] = {
-    use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart};
-    [Isolation, Isolation, Pause, Pause, Restart, PowerLoss, RollingRestart]
+pub(super) const OF_PROCESSES: [FaultKind; 11] = {
+    use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart, Unreachable};
+    [
+        Isolation,
+        Isolation,
+        Unreachable,
+        Pause,
+        Pause,
+        Restart,
+        Restart,
+        PowerLoss,
+        PowerLoss,
+        PowerLoss,
+        RollingRestart,
+    ]
 };
 /// The other faults. Raft and leases tolerate all of them, so there is no fault of a clock and none that loses synced data.
-const OTHERS: [FaultKind; 14] = {
-    use FaultKind::{Bridge, Clog, Delay, Duplication, FailedSync, Flapping, FullDisk, Loss};
+pub(super) const OTHERS: [FaultKind; 15] = {
+    use FaultKind::{Bridge, Clog, Delay, DiskFills, Duplication, FailedSync, Flapping, FullDisk, Loss};
     use FaultKind::{OneWay, Partition, ReorderedWrites, Reordering, SlowSync, TornWrites};
     [
         Loss,
@@ -43,6 +53,7 @@ const OTHERS: [FaultKind; 14] = {
         SlowSync,
         FailedSync,
         FullDisk,
+        DiskFills,
     ]
 };
 
@@ -52,7 +63,14 @@ const OTHERS: [FaultKind; 14] = {
 pub(super) struct Plan {
     format: u64,
     pub(super) seed: u64,
+    /// Number of the hosts that the simulation was created with.
     hosts: u64,
+    /// Names of the further hosts, which the test has added.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    added_hosts: Vec<String>,
+    /// Number of changes that the history for watches holds during the random faults, if that is lowered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<NonZeroU16>,
     pub(super) faults: Vec<Window>,
 }
 
@@ -71,7 +89,7 @@ pub(super) enum PlanError {
 
 impl Plan {
     pub(super) fn empty(seed: u64, hosts: u64) -> Plan {
-        Plan { format: FORMAT, seed, hosts, faults: Vec::new() }
+        Plan { format: FORMAT, seed, hosts, added_hosts: Vec::new(), history: None, faults: Vec::new() }
     }
 
     /// Parses the plan of a simulation with this number of hosts.
@@ -94,7 +112,7 @@ impl Plan {
             let problem = if is_duplicate {
                 Some("has the ID of another one".to_owned())
             } else {
-                problem_of(window, hosts)
+                problem_of(window, hosts + to_u64(plan.added_hosts.len()))
             };
             if let Some(problem) = problem {
                 return Err(PlanError::Fault { id: window.id, problem });
@@ -107,51 +125,56 @@ impl Plan {
         serde_json::to_string_pretty(self).expect("a plan consists of numbers and names") + "\n"
     }
 
-    /// Adds random faults that begin and end within a period.
-    pub(super) fn draw(&mut self, mut stream: Stream, period: Range<u64>) {
-        let hosts = self.hosts;
-        let source = bursts::Plan::new(WorldKind::Turmoil, hosts, hosts, period.end);
-        let others = source.kinds(|kind| OTHERS.contains(&kind));
-        let gap_max = *pick(&mut stream, &[800, 2000, 4000]);
-        // A successor can take over from a faulty host only while the others have a quorum.
-        let spares_quorum = hosts >= 3 && stream.chance(2, 3);
-        let mut begins = period.start + stream.below(gap_max.min((period.end - period.start) / 2 + 1));
-        // The faults that a new one can collide with.
-        let mut recent: Vec<Window> = Vec::new();
-        while begins < period.end {
-            recent.retain(|window| window.ends + 1000 > begins);
-            let kinds = if stream.chance(2, 3) { &OF_PROCESSES[..] } else { &others };
-            let kind = *pick(&mut stream, kinds);
-            let longest = ((period.end - period.start) / 2).clamp(15_000, 120_000);
-            let (least, most) = *pick(&mut stream, &[(5, 150), (150, 2000), (2000, 6000), (4000, longest)]);
-            let ends = (begins + stream.between(least, most)).min(period.end);
-            let (first, count) =
-                (stream.below(hosts), if stream.chance(1, 8) { stream.between(1, hosts + 1) } else { 1 });
-            for host in (first..first + count).map(|place| place % hosts + 1) {
-                let fault = if kind == FaultKind::RollingRestart {
-                    Fault::RollingRestart
-                } else {
-                    source.draw(&mut stream, kind, host)
-                };
-                let window = Window { id: to_u64(self.faults.len()) + 1, begins, ends, fault };
-                let collides = recent.iter().any(|other| collide(other, &window));
-                if !collides && (!spares_quorum || leaves_quorum(&recent, &window, hosts)) {
-                    recent.push(window.clone());
-                    self.faults.push(window);
-                }
-            }
-            begins += stream.between(50, gap_max);
+    /// Records the name of a host that the test has added.
+    pub(super) fn name_host(&mut self, host: u64, name: &str) {
+        match self.added_hosts.get_mut(to_usize(host - self.hosts - 1)) {
+            Some(planned) => name.clone_into(planned),
+            None => self.added_hosts.push(name.to_owned()),
         }
     }
-}
 
-/// Checks that a fault and those that overlap it name only a minority of the hosts.
-fn leaves_quorum(others: &[Window], window: &Window, hosts: u64) -> bool {
-    let overlapping = others.iter().filter(|other| other.ends > window.begins).chain([window]);
-    let mut victims = Vec::from_iter(overlapping.flat_map(|other| other.fault.victims()));
-    victims.sort_unstable();
-    victims.dedup();
-    2 * to_u64(victims.len()) < hosts
+    /// Names the code in a lane, for a sentence.
+    pub(super) fn name_of(&self, actor: Lane) -> String {
+        match actor {
+            Lane::Application(host) | Lane::Node(host) => match self.added_name(host) {
+                Some(name) => format!("host {host} ({name})"),
+                None => format!("host {host}"),
+            },
+            Lane::Resource(name) => format!("the resource `{name}`"),
+            Lane::Test => "the test".to_owned(),
+            Lane::Client(_) | Lane::Clients | Lane::World => "the simulator".to_owned(),
+        }
+    }
+
+    /// Names a lane, for a column of the log.
+    pub(super) fn label(&self, lane: Lane) -> String {
+        let name = if let Lane::Application(host) = lane { self.added_name(host) } else { None };
+        name.map_or_else(|| lane.to_string(), str::to_owned)
+    }
+
+    /// Describes a fault, with the names of the added hosts among its nodes.
+    pub(super) fn describe(&self, fault: &Fault) -> String {
+        let mut text = format!("{fault} ");
+        let mut legend = String::new();
+        for host in fault.nodes() {
+            let Some(name) = self.added_name(host) else { continue };
+            let mentions = [' ', ','].map(|next| (format!("node {host}{next}"), format!("{name}{next}")));
+            match mentions.iter().find(|(number, _)| text.contains(number)) {
+                Some((number, name)) => text = text.replacen(number, name, 1),
+                None => legend += &format!("; {host} is {name}"),
+            }
+        }
+        format!("{}{legend}", text.trim_end())
+    }
+
+    /// Describes the lowered history for watches, if the plan has one.
+    pub(super) fn describe_history(&self) -> Option<String> {
+        self.history.map(|changes| format!("watches fall behind after {changes} changes"))
+    }
+
+    fn added_name(&self, host: u64) -> Option<&str> {
+        self.added_hosts.get(to_usize(host.checked_sub(self.hosts + 1)?)).map(String::as_str)
+    }
 }
 
 fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option<String> {
@@ -170,7 +193,8 @@ fn problem_of(Window { id, begins, ends, fault }: &Window, hosts: u64) -> Option
 }
 
 impl Shrink for Plan {
-    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] = &[];
+    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] =
+        &[|plan| Some(Plan { history: None, ..plan.clone() })];
 
     fn faults(&self) -> &[Window] {
         &self.faults
@@ -183,24 +207,7 @@ impl Shrink for Plan {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use rivven_cluster::rng::Seed;
-
     use super::*;
-
-    #[test]
-    fn drawn_plans_have_every_kind_stay_in_their_period_and_can_be_read_back() {
-        let mut kinds = BTreeSet::new();
-        for (seed, hosts) in (0..300).zip((1..=5).cycle()) {
-            let mut plan = Plan::empty(seed, hosts);
-            plan.draw(Seed::new(seed).stream("faults", 0), 7000..27_000);
-            assert!(plan.faults.iter().all(|window| window.begins >= 7000 && window.ends <= 27_000));
-            assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
-            kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
-        }
-        assert_eq!(kinds, OF_PROCESSES.into_iter().chain(OTHERS).collect());
-    }
 
     #[test]
     fn format_1_is_read_however_it_was_saved_and_a_wrong_plan_is_explained() {

@@ -1,6 +1,7 @@
 //! A simulated process: a tokio runtime that runs only when the scheduler steps it.
 
 use core::cell::Cell;
+use core::future::poll_fn;
 use core::pin::Pin;
 use core::time::Duration;
 use std::error::Error;
@@ -12,8 +13,8 @@ use tokio::runtime::{Builder, EnterGuard, Runtime};
 use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::{Instant, advance, sleep_until};
 
-use super::hooks::catch_panics;
-use super::journal::{Cause, Journal, name_of};
+use super::context::Context;
+use super::journal::{Cause, Journal};
 use crate::kit::report::Lane;
 
 /// The `main` function of a process.
@@ -39,10 +40,12 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(lane: Lane, journal: &Arc<Journal>, seed: Seed, main: Main) -> Process {
-        let (mut builder, shared) = (Builder::new_current_thread(), Arc::clone(journal));
+    pub(super) fn start(lane: Lane, context: &Arc<Context>, seed: Seed, main: Main) -> Process {
+        let journal = &context.journal;
+        let shared = Arc::clone(context);
+        let mut builder = Builder::new_current_thread();
         // A task of `spawn_blocking` runs on another thread, and takes no simulated time.
-        builder.enable_time().start_paused(true).on_thread_start(move || catch_panics(&shared));
+        builder.enable_time().start_paused(true).on_thread_start(move || shared.enter());
         seed_runtime(&mut builder, seed);
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
         let (tasks, exit) = (LocalSet::new(), Rc::new(Cell::new(None)));
@@ -77,7 +80,11 @@ impl Process {
                 advance(paused).await;
             }
             // tokio advances a paused clock when no task can run. The tasks that then wake up run in the next step.
-            sleep_until(ends).await;
+            tokio::select! {
+                biased;
+                () = sleep_until(ends) => {}
+                () = poll_fn(|cx| self.journal.poll_interrupted(cx)) => {}
+            }
             Instant::now()
         };
         let reached =
@@ -85,14 +92,15 @@ impl Process {
         if reached != ends {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
-                name_of(self.lane)
+                self.journal.name_of(self.lane)
             );
             self.journal.fail(Cause::Clock, text);
         }
         let exit = self.exit.take();
         if exit.is_none() && self.main.is_finished() {
             // The panic hook has reported this already, unless it was `resume_unwind`.
-            self.journal.fail(Cause::Panic(String::new()), format!("{} panicked", name_of(self.lane)));
+            self.journal
+                .fail(Cause::Panic(String::new()), format!("{} panicked", self.journal.name_of(self.lane)));
         }
         exit
     }

@@ -9,8 +9,9 @@ use rivven_cluster::primitives::lock;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::calls::Calls;
-use super::journal::{name_of, seconds};
+use super::context::Context;
+use super::journal::host_of;
+use super::log::seconds;
 use crate::kit::report::{Lane, brief};
 
 /// Time for which a call waits for its answer.
@@ -29,7 +30,7 @@ struct Shared<T> {
     name: &'static str,
     model: Mutex<T>,
     has_changed: Notify,
-    calls: Calls,
+    context: Arc<Context>,
 }
 
 /// The error of a [call](Resource::call) that was not answered within 2 s. The call may have run, and may still run.
@@ -48,8 +49,8 @@ impl From<NoAnswer> for std::io::Error {
 }
 
 impl<T: Send + 'static> Resource<T> {
-    pub(super) fn new(name: &'static str, model: T, calls: Calls) -> Resource<T> {
-        Resource(Arc::new(Shared { name, model: Mutex::new(model), has_changed: Notify::new(), calls }))
+    pub(super) fn new(name: &'static str, model: T, context: Arc<Context>) -> Resource<T> {
+        Resource(Arc::new(Shared { name, model: Mutex::new(model), has_changed: Notify::new(), context }))
     }
 
     /// Sends a function over the network, runs it on the model, and returns its result.
@@ -76,6 +77,7 @@ impl<T: Send + 'static> Resource<T> {
             }
             // The caller must not learn earlier that a message is lost.
             sleep_until(deadline).await;
+            resource.0.context.journal.count(|tally| tally.unanswered_calls += 1);
             Err(NoAnswer { resource: resource.0.name })
         }
     }
@@ -87,6 +89,7 @@ impl<T: Send + 'static> Resource<T> {
 
     /// Changes the model at once. A program can use this to record for the test what it has seen.
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
+        self.0.context.journal.stop_if_interrupted();
         let result = change(&mut lock(&self.0.model));
         self.0.has_changed.notify_waiters();
         result
@@ -99,7 +102,7 @@ impl<T: Send + 'static> Resource<T> {
     pub fn wait_for<R>(&self, mut find: impl FnMut(&T) -> Option<R>) -> impl Future<Output = R> {
         let place = Location::caller();
         async move {
-            let journal = &self.0.calls.journal;
+            let journal = &self.0.context.journal;
             let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(place));
             loop {
                 let changed = self.0.has_changed.notified();
@@ -119,22 +122,33 @@ impl<T: Send + 'static> Resource<T> {
     where
         R: Debug + Send + 'static,
     {
-        let (Shared { name, calls, .. }, resource) = (&*self.0, self.clone());
-        let (caller, lane) = (calls.journal.actor().unwrap_or(Lane::Test), Lane::Resource(name));
+        let Shared { name, context, .. } = &*self.0;
+        let Context { journal, messages, .. } = &**context;
         let (answer, answered) = oneshot::channel();
+        // A process that has crashed sends nothing.
+        let Some(caller) = journal.actor() else { return answered };
+        context.kernel(host_of(caller)).note_call(journal.now());
+        journal.count(|tally| tally.calls += 1);
+        let lane = Lane::Resource(name);
+        let arrival =
+            format!("call from {} at {place}, sent at {}", journal.name_of(caller), seconds(journal.now()));
+        let resource = self.clone();
         let run = move || {
+            let Context { journal, messages, .. } = &*resource.0.context;
+            let line = journal.remember(lane, arrival);
             let result = resource.update(call);
-            let text = format!("answer: {}", brief(&result));
-            resource.0.calls.send(
+            let text = brief(&result);
+            if let Some(line) = line {
+                journal.extend_line(line, &format!(": {text}"));
+            }
+            messages.send_call(
                 lane,
                 caller,
-                text.clone(),
-                text,
+                format!("answer: {text}"),
                 Box::new(move || drop(answer.send(result))),
             );
         };
-        let arrival = format!("call from {}, sent at {}", name_of(caller), seconds(calls.journal.now()));
-        calls.send(caller, lane, format!("call of {name} at {place}"), arrival, Box::new(run));
+        messages.send_call(caller, lane, format!("call of {name} at {place}"), Box::new(run));
         answered
     }
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 
-use super::hooks::{catch_panics, collect_events};
-use super::journal::{Cause, Journal, Outcome, name_of};
+use super::events::collect_events;
+use super::hooks::catch_panics;
+use super::journal::{Cause, Journal, Outcome};
 use super::plan::Plan;
 use super::scheduler::{Scheduler, Test};
 use super::settings::Settings;
@@ -26,24 +27,38 @@ pub(super) struct Runner {
 impl Runner {
     /// Runs a seed, and draws its random faults.
     pub(super) fn run_seed(&self, seed: u64) -> Outcome {
-        self.run(Plan::empty(seed, self.settings.hosts), true)
+        self.run(Plan::empty(seed, self.settings.hosts), true, u64::MAX)
     }
 
-    /// Runs a seed with the random faults of a plan.
-    pub(super) fn run_plan(&self, plan: &Plan) -> Outcome {
-        self.run(plan.clone(), false)
+    /// Runs a seed with the random faults of a plan. The run passes if it reaches the time `until`, in milliseconds.
+    pub(super) fn run_plan(&self, plan: &Plan, until: u64) -> Outcome {
+        self.run(plan.clone(), false, until)
     }
 
-    fn run(&self, plan: Plan, draws: bool) -> Outcome {
+    /// Returns the outcome of a run that has found the lazy statics of the program initialized.
+    ///
+    /// The run that initializes one may create a `HashMap` for it, which changes the keys of all later ones. So with a seeded
+    /// standard library, the `first` run counts only if it fails and the next one does not.
+    pub(super) fn warmed_up(&self, first: Outcome, run: impl FnOnce() -> Outcome) -> Outcome {
+        if !self.settings.seeds_std() || first.cause() == Some(&Cause::Watchdog) {
+            return first;
+        }
+        let second = run();
+        if first.defect.is_some() && second.defect.is_none() { first } else { second }
+    }
+
+    fn run(&self, plan: Plan, draws: bool, until: u64) -> Outcome {
         let thread = thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
-        let (journal, (done, outcomes)) = (Arc::new(Journal::new(plan)), mpsc::channel());
+        let journal = Arc::new(Journal::new(plan, &self.settings.situations));
+        let (done, outcomes) = mpsc::channel();
         let (settings, test, shared) = (self.settings.clone(), Arc::clone(&self.test), Arc::clone(&journal));
         let work = move || {
             catch_panics(&shared);
             let _events = collect_events();
             let mut scheduler = None;
             // An invalid configuration ends up here.
-            let run = || scheduler.insert(Scheduler::new(&settings, &test, Arc::clone(&shared), draws)).run();
+            let run =
+                || scheduler.insert(Scheduler::new(&settings, &test, Arc::clone(&shared), draws)).run(until);
             if let Err(text) = caught(run) {
                 shared.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
             }
@@ -78,11 +93,12 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Ou
     }
     let culprit = journal
         .actor()
-        .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", name_of(actor)));
+        .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", journal.name_of(actor)));
     let text = format!(
         "{culprit} has kept simulated time from advancing for {limit:?} of real time.\n\
          Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
          A closure in `spawn_blocking` that does not end has the same effect.\n\
+         With `seeded_std`, so does a blocking wait with a timeout, because `Instant` stands still in it.\n\
          If it only computes for that long, raise `Simulation::watchdog`."
     );
     journal.fail(Cause::Watchdog, text);

@@ -5,8 +5,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::plan::FIRST_SCRIPTED;
 use crate::kit::faults::{Fault, Window};
 
-/// Longest time for which a random pause waits for a call of a resource.
-const PATIENCE: u64 = 1000;
+/// Longest time for which a random pause waits for a call of a resource, or a write to a stream.
+pub(super) const PAUSE_DELAY_MAX: u64 = 1500;
 
 #[derive(Default)]
 pub(super) struct Schedule {
@@ -61,9 +61,16 @@ impl Schedule {
     /// the host `has_call`, but not for long.
     pub(super) fn is_paused(&self, host: u64, now: u64, has_call: bool) -> bool {
         self.pauses(host).any(|pause| {
-            let patience = PATIENCE.min((pause.ends - pause.begins) / 4);
+            let patience = PAUSE_DELAY_MAX.min((pause.ends - pause.begins) / 4);
             has_call || pause.id >= FIRST_SCRIPTED || now >= pause.begins + patience
         })
+    }
+
+    /// Checks whether a host has no power.
+    pub(super) fn is_off(&self, host: u64) -> bool {
+        let cuts_power =
+            |fault: &Fault| crashes(fault) == Some(host) && !matches!(fault, Fault::Restart { .. });
+        self.active.iter().any(|window| cuts_power(&window.fault))
     }
 
     /// Checks whether a crash keeps a host from starting its process.

@@ -1,34 +1,41 @@
 //! Advances the test, the faults and the hosts of one run, millisecond by millisecond.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
-use super::calls::Calls;
-use super::journal::{Cause, Journal, seconds};
+use super::chaos::Chaos;
+use super::context::Context;
+use super::journal::{Cause, Journal};
+use super::log::seconds;
+use super::messages::Condition;
+use super::plan::FIRST_SCRIPTED;
 use super::process::{Exit, Main, Process};
 use super::schedule::crashes;
 use super::settings::{Settings, ip_address, millis};
 use super::supervisor::Supervisor;
-use super::world::World;
+use super::world::{Orders, World};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::site::Site;
-use crate::kit::faults::{Cut, Fault, Host, Window};
+use crate::kit::faults::{Cut, Fault, FaultKind, Window};
 use crate::kit::quic::clock::set_sim_nanos;
 use crate::kit::quic::entropy;
 use crate::kit::report::Lane;
 use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 
+/// Longest time for which a random crash waits for a change of a file, in milliseconds.
+const CRASH_DELAY_MAX: u64 = 2000;
+
 /// Creates the `main` of the test.
 pub(super) type Test = Arc<dyn Fn(World) -> Main + Send + Sync>;
 
 pub(super) struct Scheduler {
     seed: u64,
-    site: Site,
+    context: Arc<Context>,
     journal: Arc<Journal>,
-    calls: Calls,
     world: World,
     test: Process,
     hosts: Vec<Supervisor>,
@@ -48,21 +55,17 @@ impl Scheduler {
         let shape = settings.shape(root);
         let checkers = Checkers::of_unknown_workload(&shape);
         let site = Site::new(root, shape, checkers, Arc::clone(&journal.trace), ip_address);
-        for host in 0..=settings.hosts {
-            site.wires.place(ip_address(host), Host(host));
-        }
-        let supervisor =
-            |host| Supervisor::new(settings.config(root, host), site.clone(), Arc::clone(&journal));
+        let context = Arc::new(Context::new(site, Arc::clone(&journal), settings.install_system));
+        context.enter();
+        let supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root, host)));
         let hosts = (1..=settings.hosts).map(supervisor).collect();
-        let calls = Calls::new(site.clone(), Arc::clone(&journal));
         let world =
-            World::new(site.clone(), Arc::clone(&journal), calls.clone(), draws, settings.faults_max());
-        let test = Process::start(Lane::Test, &journal, root, test(world.clone()));
+            World::new(Arc::clone(&context), Chaos::new(Arc::clone(&context), draws, settings.faults_max()));
+        let test = Process::start(Lane::Test, &context, root, test(world.clone()));
         Scheduler {
             seed,
-            site,
+            context,
             journal,
-            calls,
             world,
             test,
             hosts,
@@ -71,23 +74,19 @@ impl Scheduler {
         }
     }
 
-    /// Runs until the test has ended or the run has failed.
-    pub(super) fn run(&mut self) {
-        let (mut calm, mut chaotic) = (0, 0);
-        for now in 0.. {
+    /// Runs until the test has ended or the run has failed, but not beyond the time `until`.
+    pub(super) fn run(&mut self, until: u64) {
+        let mut calm = 0;
+        let mut chaotic = 0;
+        for now in 0..until {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
-            // The models of the resources see the clock of the test.
-            let inside = self.test.enter();
-            let held = self
-                .calls
-                .advance(now, |host| self.world.orders.borrow().schedule.pauses(host).next().is_some());
-            drop(inside);
+            let held = self.deliver_messages(now);
             if self.has_failed() {
                 return;
             }
             match self.test.step(now) {
-                Some(Exit::Success) => return,
+                Some(Exit::Success) => return self.conclude(),
                 Some(Exit::Error(error)) => {
                     return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
                 }
@@ -95,17 +94,22 @@ impl Scheduler {
                 None => {}
             }
             Arc::clone(&self.journal).step(Lane::World, || self.carry_out_orders(now));
+            let has_fault = self.world.orders.borrow().has_fault();
             for host in 1..=to_u64(self.hosts.len()) {
                 if self.world.orders.borrow().schedule.is_paused(host, now, held.contains(&host)) {
                     self.host(host).skip();
                 } else {
-                    self.host(host).step(now);
+                    self.host(host).step(now, has_fault);
                 }
                 if self.has_failed() {
                     return;
                 }
             }
-            *(if self.world.orders.borrow().chaos == 0 { &mut calm } else { &mut chaotic }) += 1;
+            if self.world.orders.borrow().chaos.ends_at().is_some() {
+                chaotic += 1;
+            } else {
+                calm += 1;
+            }
             // Each call of `random_faults` takes a little longer than its faults.
             if calm > self.deadline || chaotic / 1000 > self.faults_max / 1000 {
                 return self.journal.step(Lane::Test, || {
@@ -120,71 +124,145 @@ impl Scheduler {
         for host in &mut self.hosts {
             host.kill(Cut::Killed);
         }
-        // The program may hold the world.
-        let (program, inside) = (self.world.orders.borrow_mut().program.take(), self.test.enter());
-        drop(program);
-        self.calls.clear();
+        // The programs may hold the world.
+        let programs = core::mem::take(&mut self.world.orders.borrow_mut().programs);
+        let inside = self.test.enter();
+        drop(programs);
         drop(inside);
         self.test.end();
+        self.context.connections.end_process(0, Cut::Lost);
+        self.context.messages.clear();
+    }
+
+    /// Returns the paused hosts that hold a message back.
+    fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
+        // The models of the resources see the clock of the test.
+        let _inside = self.test.enter();
+        self.context.messages.advance(now, |host| {
+            let Orders { schedule, running, .. } = &*self.world.orders.borrow();
+            if schedule.is_off(host) && !running.contains(&host) {
+                Condition::Off
+            } else if schedule.pauses(host).next().is_some() {
+                Condition::Paused
+            } else {
+                Condition::Normal
+            }
+        })
+    }
+
+    /// Checks that a test which has ended has run its programs, and counts its faults.
+    fn conclude(&self) {
+        // If there are hosts for nodes, the others are of no use without them.
+        let nodes = to_usize(self.context.site.shape.nodes);
+        let required = if nodes > 0 { &self.hosts[..nodes] } else { &self.hosts };
+        if self.context.hosts() > 0 && !required.iter().any(Supervisor::has_started) {
+            let has_program =
+                self.world.orders.borrow().programs.keys().any(|host| nodes == 0 || to_usize(*host) <= nodes);
+            let advice = if has_program {
+                "Let time pass, for example with `World::random_faults(..).await`."
+            } else {
+                "Call `World::start`, or use `Simulation::new(0)` if no host has a node."
+            };
+            self.journal.fail(
+                Cause::NeverStarted,
+                format!("the test has ended before its program has started.\n{advice}"),
+            );
+        }
+        if let Some(text) = self.hosts.iter().find_map(Supervisor::failure_to_start) {
+            self.journal.fail(Cause::NeverStarted, text);
+        }
+        self.journal.count_faults(&lock(&lock(&self.context.site.node_faults).effects));
     }
 
     fn has_failed(&self) -> bool {
-        if let Some(violation) = lock(&self.site.checkers).violation() {
+        const ADVICE: &str =
+            "Check that `apply` is deterministic, and that a snapshot restores the whole state.";
+        if let Some(violation) = lock(&self.context.site.checkers).violation() {
             let mut text = format!("the invariant `{}` is violated:\n{}", violation.rule, violation.what);
             if violation.rule == Rule::StateMachineSafety {
-                text.push_str(
-                    "\nCheck that `apply` is deterministic, and that a snapshot restores the whole state.",
-                );
+                text = format!("{text}\n{ADVICE}");
             }
             self.journal.fail(Cause::Rule(violation.rule), text);
+        }
+        if let Some(what) = self.context.replicas.divergence() {
+            let text = format!("the replicas have diverged: {what}.\n{ADVICE}");
+            self.journal.fail(Cause::Rule(Rule::StateMachineSafety), text);
         }
         self.journal.has_failed()
     }
 
     fn carry_out_orders(&mut self, now: u64) {
+        let hosts = self.context.hosts();
+        for added in to_u64(self.hosts.len()) + 1..=hosts {
+            self.hosts.push(Supervisor::new(&self.context, added, None));
+        }
         let orders = self.world.orders.clone();
+        let is_calm = {
+            let Orders { chaos, schedule, .. } = &mut *orders.borrow_mut();
+            chaos.draw(now, schedule);
+            chaos.ends_at().is_none()
+        };
         // No borrow of the orders may last while a process is dropped, because its destructors may use the world.
         let next_switch = || orders.borrow_mut().schedule.next_switch(now);
         while let Some((window, begins)) = next_switch() {
             self.switch(now, &window, begins);
         }
-        let hosts = to_u64(self.hosts.len());
         let restarted =
             orders.borrow().schedule.active().iter().find_map(|window| restarted_at(now, window, hosts));
         for host in 1..=hosts {
-            let (is_stopped, is_down, program) = {
-                let orders = orders.borrow();
-                (orders.stopped.contains(&host), orders.schedule.is_down(host), orders.program.clone())
-            };
+            let is_stopped = orders.borrow().stopped.contains(&host);
+            let is_down = orders.borrow().schedule.is_down(host);
+            let program = orders.borrow().programs.get(&host).cloned();
             let supervisor = self.host(host);
+            supervisor.end_wait(now, is_calm);
             if is_stopped || restarted == Some(host) {
                 supervisor.terminate(now);
-            } else if let Some(program) = program.filter(|_| !is_down) {
+            } else if !is_down && let Some(program) = program {
                 supervisor.start(now, &program);
             }
             if supervisor.is_running() {
                 orders.borrow_mut().running.insert(host);
             } else {
                 orders.borrow_mut().running.remove(&host);
-                self.calls.discard_unsent(host);
+                self.context.messages.discard_unsent(host);
             }
         }
     }
 
     fn switch(&mut self, now: u64, window: &Window, begins: bool) {
-        self.site.switch(now, window, begins);
+        let fault = &window.fault;
+        if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.hosts.len()) {
+            let text = format!(
+                "fault {} of the plan names host {host}, which the test has not added by then",
+                window.id
+            );
+            return self.journal.fail(Cause::Error, text);
+        }
+        let context = Arc::clone(&self.context);
+        let site = &context.site;
+        site.switch(now, window, begins);
         self.journal.fault(window, begins);
-        let (fault, seed) = (&window.fault, self.seed);
-        if let Some(host) = crashes(fault).filter(|_| begins) {
-            self.host(host).crash(if matches!(fault, Fault::Restart { .. }) {
-                Cut::Killed
-            } else {
-                fault.power_cut()
-            });
-            self.calls.discard_unsent(host);
+        if begins && let Some(host) = crashes(fault) {
+            let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
+            let latest = match self.world.orders.borrow().chaos.ends_at() {
+                Some(ends) if window.id < FIRST_SCRIPTED => ends.min(now + CRASH_DELAY_MAX),
+                Some(_) | None => now,
+            };
+            self.host(host).crash(window, cut, latest);
+        }
+        if begins && *fault == Fault::RollingRestart {
+            lock(&site.node_faults).count_operation(FaultKind::RollingRestart);
         }
         if let Fault::FailedSync { node } | Fault::FullDisk { node } = fault {
-            self.host(*node).hardware.switch_disk_fault(fault, begins, seed);
+            context.kernel(*node).hardware.switch_disk_fault(fault, begins, self.seed);
+        }
+        if let Fault::DiskFills { node } = fault {
+            let hardware = &context.kernel(*node).hardware;
+            if begins {
+                hardware.limit_log(site.seed.stream("room", window.id));
+            } else if hardware.lift_limit() {
+                lock(&site.node_faults).count_effect(*node, FaultKind::DiskFills);
+            }
         }
     }
 
@@ -202,16 +280,13 @@ impl Scheduler {
         }];
         lines.extend(self.journal.waits().iter().map(|place| format!("It waits at {place}.")));
         let orders = self.world.orders.borrow();
-        if orders.program.is_none() {
+        if orders.programs.is_empty() {
             lines.push("It has not called `World::start`.".to_owned());
         }
-        lines.extend(
-            orders
-                .schedule
-                .active()
-                .iter()
-                .map(|window| format!("A fault is still active: {}.", window.fault)),
-        );
+        for window in orders.schedule.active() {
+            let fault = self.journal.with_plan(|plan| plan.describe(&window.fault));
+            lines.push(format!("A fault is still active: {fault}."));
+        }
         lines.extend(self.hosts.iter().filter_map(Supervisor::trouble));
         lines.push("If the test only needs more time, raise `Simulation::deadline`.".to_owned());
         lines.join("\n")
@@ -227,6 +302,7 @@ fn restarted_at(now: u64, window: &Window, hosts: u64) -> Option<u64> {
     if window.fault != Fault::RollingRestart {
         return None;
     }
-    let (share, passed) = (((window.ends - window.begins) / hosts).max(1), now - window.begins);
+    let share = (window.ends - window.begins).checked_div(hosts)?.max(1);
+    let passed = now - window.begins;
     (passed.is_multiple_of(share) && passed / share < hosts).then(|| (window.id + passed / share) % hosts + 1)
 }

@@ -4,10 +4,12 @@ use core::time::Duration;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use rivven_cluster::id::PeerName;
 use rivven_cluster::node::{Config, Limits, Partitioning};
-use rivven_cluster::primitives::saturating_u64;
+use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
+use super::system::InstallSystem;
 use crate::cluster::scenario::shape::{Shape, Store};
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;
@@ -19,15 +21,23 @@ pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 /// What all runs of a test have in common.
 #[derive(Clone)]
 pub(super) struct Settings {
+    /// Number of the hosts that can have a node.
     pub(super) hosts: u64,
     pub(super) configure: Vec<Configure>,
     /// Simulated time in which the test must end, without the time of its random faults.
     pub(super) deadline: Duration,
     /// Real time in which a step must end.
     pub(super) watchdog: Duration,
+    /// Texts of the events that some seed must have.
+    pub(super) situations: Vec<String>,
+    pub(super) install_system: Option<InstallSystem>,
 }
 
 impl Settings {
+    pub(super) fn seeds_std(&self) -> bool {
+        self.install_system.is_some()
+    }
+
     /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
     pub(super) fn faults_max(&self) -> u64 {
         millis(self.deadline).saturating_mul(10)
@@ -39,16 +49,8 @@ impl Settings {
     ///
     /// If the test has made it invalid.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
-        let name = |host| Names::default().own(host).name();
-        let peers = (1..=self.hosts).filter(|peer| *peer != host).map(name).collect();
-        let mut initial = Config::new(node_id(host), name(host), peers);
-        // With the defaults, no test would be long enough for a snapshot.
-        let (mut stream, defaults) = (seed.stream("limits", 0), Limits::default());
-        initial.limits.snapshot_entries = *pick(&mut stream, &[20, 200, defaults.snapshot_entries]);
-        initial.limits.retained_entries = *pick(&mut stream, &[0, 20, defaults.retained_entries]);
-        // There is no earlier cluster to wait for.
-        initial.limits.founding_delay = Duration::ZERO;
-        initial.partitioning = Some(Partitioning::default());
+        let addresses = Vec::from_iter((1..=self.hosts).map(|host| Names::default().own(host).name()));
+        let initial = initial_config(seed, host, &addresses);
         let mut config = initial.clone();
         for configure in &self.configure {
             configure(&mut config);
@@ -69,7 +71,6 @@ impl Settings {
         let timings = Vec::from_iter((1..=self.hosts).map(|host| self.config(seed, host).timing));
         let timings = || timings.iter();
         Shape {
-            nodes: self.hosts,
             election_min: millis(
                 timings().map(|timing| timing.election_timeout.start).min().unwrap_or_default(),
             ),
@@ -78,13 +79,38 @@ impl Settings {
             ),
             heartbeat: millis(timings().map(|timing| timing.heartbeat_interval).min().unwrap_or_default())
                 .max(1),
-            message_micros: (200, 3000),
-            write_micros: (500, 4000),
-            slow_write_in: 50,
-            slow_write: 30,
-            store: Store::Segments,
-            ..Shape::default()
+            ..shape_of(self.hosts)
         }
+    }
+}
+
+/// Returns the configuration of node `id` before a test changes it. `addresses` are those of all nodes, from node 1 on.
+pub(super) fn initial_config(seed: Seed, id: u64, addresses: &[PeerName]) -> Config {
+    let mut peers = addresses.to_vec();
+    let own = peers.remove(to_usize(id - 1));
+    let mut config = Config::new(node_id(id), own, peers.into_iter().collect());
+    // With the defaults, no test would be long enough for a snapshot.
+    let mut stream = seed.stream("limits", 0);
+    let defaults = Limits::default();
+    config.limits.snapshot_entries = *pick(&mut stream, &[20, 200, defaults.snapshot_entries]);
+    config.limits.retained_entries = *pick(&mut stream, &[0, 20, defaults.retained_entries]);
+    // There is no earlier cluster to wait for.
+    config.limits.founding_delay = Duration::ZERO;
+    config.partitioning = Some(Partitioning::default());
+    config
+}
+
+/// Returns the store and the latencies of the hardware.
+pub(super) fn shape_of(nodes: u64) -> Shape {
+    Shape {
+        nodes,
+        heartbeat: 1,
+        message_micros: (200, 3000),
+        write_micros: (500, 4000),
+        slow_write_in: 50,
+        slow_write: 30,
+        store: Store::Segments,
+        ..Shape::default()
     }
 }
 

@@ -5,20 +5,22 @@ use core::ops::Range;
 use core::panic::Location;
 use core::time::Duration;
 use std::error::Error;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use rivven_cluster::node::Config;
 use rivven_cluster::primitives::lock;
 
 use super::difference;
 use super::explanation::Explanation;
-use super::failure::{Failure, Source, Summary};
+use super::failure::{Failure, Source, describe_file};
 use super::invocation::{Invocation, selected_plan, selected_seeds};
-use super::journal::Outcome;
+use super::journal::{Cause, Outcome};
 use super::plan::{FIRST_SCRIPTED, Plan, PlanError};
 use super::run::Runner;
 use super::scheduler::Test;
 use super::settings::Settings;
+use super::summary::Summary;
+use super::system::System;
 use super::world::World;
 use crate::kit::faults::NODES_MAX_LARGE;
 use crate::kit::search::{each_seed, processors};
@@ -58,22 +60,23 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Creates a simulation with the hosts 1 to `hosts`, and the seeds 0 to 19.
+    /// Creates a simulation with the seeds 0 to 19. The hosts 1 to `hosts` form the cluster, if their programs start nodes.
+    ///
+    /// [`World::host`] adds hosts without a node. With 0, the simulation has only those.
     ///
     /// # Panics
     ///
-    /// If there is no host, or more than 60.
+    /// If there are more than 60 hosts.
     #[track_caller]
     pub fn new(hosts: u64) -> Simulation {
-        assert!(
-            (1..=NODES_MAX_LARGE).contains(&hosts),
-            "a simulation has 1 to {NODES_MAX_LARGE} hosts, not {hosts}"
-        );
+        assert!(hosts <= NODES_MAX_LARGE, "a simulation has at most {NODES_MAX_LARGE} hosts, not {hosts}");
         let settings = Settings {
             hosts,
             configure: Vec::new(),
             deadline: Duration::from_secs(120),
             watchdog: Duration::from_secs(30),
+            situations: Vec::new(),
+            install_system: None,
         };
         Simulation { settings, seeds: 0..20, plan: None }
     }
@@ -115,6 +118,29 @@ impl Simulation {
         self
     }
 
+    /// Fails the test unless some seed has a `tracing` event that contains this text.
+    ///
+    /// Use it for a situation that the test exists for, such as `"the lock is lost"`. The message and the fields of an event count,
+    /// and so does the error that a program returns. A replay does not check this, nor do fewer seeds that `RIVVEN_SEED` selects.
+    ///
+    /// # Panics
+    ///
+    /// If the text is empty.
+    #[track_caller]
+    pub fn sometimes(mut self, situation: impl Into<String>) -> Simulation {
+        let situation = situation.into();
+        assert!(!situation.is_empty(), "every event contains the empty text, so it would check nothing");
+        self.settings.situations.push(situation);
+        self
+    }
+
+    /// Calls `install` on each thread of a run. This is the interface of the crate `rivven-seeded-std`.
+    #[doc(hidden)]
+    pub fn with_system(mut self, install: fn(System)) -> Simulation {
+        self.settings.install_system = Some(install);
+        self
+    }
+
     /// Runs only the seed and the random faults of a plan, which is the text of the JSON file that a failure has written.
     ///
     /// The plan runs once, and is not shrunk. The variable `RIVVEN_PLAN` names such a file for all simulations of a test. If the
@@ -133,7 +159,8 @@ impl Simulation {
 
     /// Runs a test for each seed, on all cores.
     ///
-    /// The first seed runs twice. If the two runs differ, this prints a warning, even if the output of tests is captured.
+    /// If all pass, this prints their [`Summary`], even if the output of tests is captured. The first seed runs twice, and this warns
+    /// if the two runs differ. If `RIVVEN_SEED` or `RIVVEN_PLAN` selects one run, that writes its log even if it passes.
     ///
     /// # Panics
     ///
@@ -141,20 +168,14 @@ impl Simulation {
     ///
     /// - the test returns an error, or misses its [deadline](Self::deadline);
     /// - any task, state machine or resource panics, even if the panic is caught;
+    /// - the program of a host never starts, or returns an error at each start;
     /// - a node violates an invariant of the library;
     /// - a process outlasts [SIGTERM](super::Host::terminated), or a task trips the [watchdog](Self::watchdog).
+    ///
+    /// It also panics if no seed reaches a [situation](Self::sometimes).
     #[track_caller]
     pub fn run(self, test: impl AsyncFn(World) -> Result<(), Box<dyn Error>> + Send + Sync + 'static) {
-        match self.try_run(test) {
-            Ok(Summary { nondeterminism: None }) => {}
-            Ok(Summary { nondeterminism: Some(difference) }) => {
-                let name = Invocation::current(Location::caller()).name;
-                eprintln!(
-                    "\nwarning: {name} is not deterministic, so a seed that fails may not repeat.\n{difference}\n"
-                );
-            }
-            Err(failure) => panic!("{failure}"),
-        }
+        report(self.try_run(test));
     }
 
     /// Runs a test like [`run`](Self::run), and returns the result.
@@ -182,64 +203,130 @@ impl Simulation {
     fn run_test(self, test: Test, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
-            let has_reached_a_fault = replay(&runner, &plan, &Source::Code, invocation)?;
-            assert!(
-                has_reached_a_fault,
-                "the test has ended before the first fault of its plan, so the replay has checked nothing"
-            );
-            return Ok(Summary { nondeterminism: None });
+            let summary = replay(&runner, &plan, &Source::Code, invocation)?;
+            return Ok(summary.unwrap_or_else(|| {
+                panic!(
+                    "the test has ended before the first fault of its plan, so the replay has checked nothing"
+                )
+            }));
         }
         if let Some((path, text)) = selected_plan() {
             // A test may have several simulations, and the plan belongs to one of them.
             let mismatch = match Plan::parse(&text, runner.settings.hosts) {
-                Ok(plan) => (!replay(&runner, &plan, &Source::File(path.clone()), invocation)?)
-                    .then(|| "the run has ended before the first fault".to_owned()),
-                Err(PlanError::Hosts { found, expected }) => Some(format!(
+                Ok(plan) => match replay(&runner, &plan, &Source::File(path.clone()), invocation)? {
+                    Some(summary) => return Ok(summary),
+                    None => "the run has ended before the first fault".to_owned(),
+                },
+                Err(PlanError::Hosts { found, expected }) => format!(
                     "the simulation was skipped, because its number of hosts is {expected}, and that of the plan is {found}"
-                )),
+                ),
                 Err(error) => panic!("{} cannot be replayed: {error}", path.display()),
             };
-            if let Some(reason) = mismatch {
-                let (name, path) = (&invocation.name, path.display());
-                eprintln!("warning: a simulation of {name} has not replayed {path}: {reason}");
-            }
-            return Ok(Summary { nondeterminism: None });
+            eprintln!(
+                "warning: a simulation of {} has not replayed {}: {mismatch}",
+                invocation.name,
+                path.display()
+            );
+            return Ok(Summary::new(&[]));
         }
-        sweep(&runner, selected_seeds().unwrap_or(self.seeds)).map_err(|outcome| {
+        let selected = selected_seeds();
+        let is_one_selected = selected.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
+        let seeds = selected.unwrap_or(self.seeds.clone());
+        let has_all_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
+        let first = Plan::empty(seeds.start, runner.settings.hosts);
+        let on_pass = |outcome: &Outcome| {
+            if is_one_selected {
+                save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
+            }
+        };
+        let summary = sweep(&runner, seeds, &on_pass).map_err(|outcome| {
             Failure::new(&Explanation::of_seed(&runner, *outcome), &Source::Seed, invocation)
-        })
+        })?;
+        match Failure::of_unreached(&summary, &first) {
+            Some(failure) if has_all_seeds => Err(failure),
+            Some(_) | None => Ok(summary),
+        }
     }
 }
 
-/// Runs a plan once. Returns `false` if it has faults, but none of them has begun.
-fn replay(runner: &Runner, plan: &Plan, source: &Source, invocation: &Invocation) -> Result<bool, Failure> {
-    let outcome = runner.run_plan(plan);
+/// Prints what a simulation has tested, or panics with its failure.
+#[track_caller]
+fn report(result: Result<Summary, Failure>) {
+    let summary = match result {
+        Ok(summary) => summary,
+        Err(failure) => panic!("{failure}"),
+    };
+    let name = Invocation::current(Location::caller()).name;
+    eprintln!("{name}: {summary}");
+    if let Some(difference) = summary.nondeterminism() {
+        eprintln!(
+            "\nwarning: {name} is not deterministic, so a seed that fails may not repeat.\n{difference}\n"
+        );
+    }
+}
+
+/// Runs a plan. Returns `None` if it has faults, but none of them has begun.
+fn replay(
+    runner: &Runner,
+    plan: &Plan,
+    source: &Source,
+    invocation: &Invocation,
+) -> Result<Option<Summary>, Failure> {
+    let run = || runner.run_plan(plan, u64::MAX);
+    let outcome = runner.warmed_up(run(), run);
+    let has_reached_a_fault =
+        plan.faults.is_empty() || outcome.faults.iter().any(|begun| begun.id < FIRST_SCRIPTED);
+    if !has_reached_a_fault && matches!(outcome.cause(), None | Some(Cause::NeverStarted)) {
+        return Ok(None);
+    }
     if outcome.defect.is_some() {
         return Err(Failure::new(&Explanation::of_one_run(outcome), source, invocation));
     }
-    Ok(plan.faults.is_empty() || outcome.faults.iter().any(|begun| begun.id < FIRST_SCRIPTED))
+    if matches!(source, Source::File(_)) {
+        save_log(&outcome, &format!("seed-{}-replay", plan.seed), invocation);
+    }
+    let mut summary = Summary::new(&runner.settings.situations);
+    summary.add(&outcome);
+    Ok(Some(summary))
 }
 
 /// Runs seeds until one fails, and returns the run of the lowest one that does.
-fn sweep(runner: &Runner, seeds: Range<u64>) -> Result<Summary, Box<Outcome>> {
-    let (first, failed, nondeterminism) = (seeds.start, Mutex::new(Vec::new()), OnceLock::new());
+fn sweep(
+    runner: &Runner,
+    seeds: Range<u64>,
+    on_pass: &(dyn Fn(&Outcome) + Sync),
+) -> Result<Summary, Box<Outcome>> {
+    let first = seeds.start;
+    let failed = Mutex::new(Vec::new());
+    let summary = Mutex::new(Summary::new(&runner.settings.situations));
     each_seed(seeds, (1, 1), processors(), |seed| {
         let mut outcome = runner.run_seed(seed);
         if seed == first && outcome.defect.is_none() {
+            outcome = runner.warmed_up(outcome, || runner.run_seed(seed));
+        }
+        if seed == first && outcome.defect.is_none() {
             let second = runner.run_seed(seed);
-            nondeterminism.get_or_init(|| difference::describe(&outcome, &second));
+            lock(&summary).nondeterminism =
+                difference::describe(&outcome, &second, runner.settings.seeds_std());
             outcome = second;
         }
-        let has_passed = outcome.defect.is_none();
-        if !has_passed {
+        if outcome.defect.is_some() {
             lock(&failed).push(outcome);
+            return false;
         }
-        has_passed
+        on_pass(&outcome);
+        lock(&summary).add(&outcome);
+        true
     });
-    let lowest = lock(&failed).drain(..).min_by_key(|outcome| outcome.plan.seed);
-    lowest.map_or(Ok(Summary { nondeterminism: nondeterminism.into_inner().flatten() }), |outcome| {
-        Err(Box::new(outcome))
-    })
+    match lock(&failed).drain(..).min_by_key(|outcome| outcome.plan.seed) {
+        Some(lowest) => Err(Box::new(lowest)),
+        None => Ok(lock(&summary).clone()),
+    }
+}
+
+fn save_log(outcome: &Outcome, name: &str, invocation: &Invocation) {
+    let saved = invocation.save(&format!("{name}.log"), &outcome.log_text());
+    eprintln!("Log: {}", describe_file(&saved));
 }
 
 impl fmt::Debug for Simulation {

@@ -3,27 +3,29 @@
 use std::sync::Arc;
 
 use rivven_cluster::node::Config;
+use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::Seed;
 
+use super::context::Context;
 use super::host::Host;
 use super::journal::{Cause, Journal};
+use super::kernel::{Kernel, Trigger};
+use super::lifetimes::Lifetimes;
 use super::process::{Exit, Process};
 use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY};
-use crate::cluster::world::hosts::hardware::Hardware;
-use crate::cluster::world::hosts::site::Site;
-use crate::kit::faults::Cut;
+use crate::kit::faults::{Cut, FaultKind, Window};
 use crate::kit::report::{Kind, Lane};
 
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
 const GRACE_PERIOD: u64 = 60_000;
 
 pub(super) struct Supervisor {
-    id: u64,
-    config: Config,
-    site: Site,
+    context: Arc<Context>,
     journal: Arc<Journal>,
-    pub(super) hardware: Hardware,
+    kernel: Arc<Kernel>,
+    /// `None` on a host that cannot have a node.
+    config: Option<Config>,
     running: Option<Running>,
     /// Number of processes so far.
     started: u64,
@@ -31,6 +33,16 @@ pub(super) struct Supervisor {
     restarts_at: u64,
     /// The error of the latest process that has returned one.
     last_error: Option<String>,
+    lifetimes: Lifetimes,
+    pending_crash: Option<PendingCrash>,
+}
+
+/// A crash that waits for a change of a file.
+struct PendingCrash {
+    window: Window,
+    cut: Cut,
+    /// Time at which it no longer waits.
+    due: u64,
 }
 
 struct Running {
@@ -39,22 +51,30 @@ struct Running {
     /// Number of steps since SIGTERM.
     terminating: Option<u64>,
     is_paused: bool,
+    /// Number of steps so far.
+    age: u64,
+    /// Whether any fault was active during one of them.
+    has_met_fault: bool,
 }
 
 impl Supervisor {
-    pub(super) fn new(config: Config, site: Site, journal: Arc<Journal>) -> Supervisor {
-        let (id, hardware) = (config.id.value(), Hardware::new(site.shape.store));
+    pub(super) fn new(context: &Arc<Context>, host: u64, config: Option<Config>) -> Supervisor {
         Supervisor {
-            id,
+            context: Arc::clone(context),
+            journal: Arc::clone(&context.journal),
+            kernel: context.kernel(host),
             config,
-            site,
-            journal,
-            hardware,
             running: None,
             started: 0,
             restarts_at: 0,
             last_error: None,
+            lifetimes: Lifetimes::default(),
+            pending_crash: None,
         }
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.started > 0
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -68,32 +88,53 @@ impl Supervisor {
         }
         self.started += 1;
         self.journal.event(self.lane(), Kind::Start, "the process starts");
-        let host = Host::new(
-            self.config.clone(),
-            self.site.clone(),
-            self.hardware.clone(),
-            Arc::clone(&self.journal),
-            self.seed(),
-        );
-        let process = Process::start(self.lane(), &self.journal, self.seed(), program(host.clone()));
-        self.running = Some(Running { process, host, terminating: None, is_paused: false });
+        if self.started > 1 {
+            self.journal.count(|tally| tally.restarts += 1);
+        }
+        self.kernel.hardware.forget_faults();
+        let host =
+            Host::new(Arc::clone(&self.context), Arc::clone(&self.kernel), self.config.clone(), self.seed());
+        let process = Process::start(self.lane(), &self.context, self.seed(), program(host.clone()));
+        self.running = Some(Running {
+            process,
+            host,
+            terminating: None,
+            is_paused: false,
+            age: 0,
+            has_met_fault: false,
+        });
     }
 
-    /// Runs the process for a millisecond.
-    pub(super) fn step(&mut self, now: u64) {
+    /// Runs the process for a millisecond, in which some fault is active if `has_fault`.
+    pub(super) fn step(&mut self, now: u64, has_fault: bool) {
         let Some(running) = &mut self.running else { return };
         running.is_paused = false;
         running.terminating = running.terminating.map(|steps| steps + 1);
-        match running.process.step(now) {
-            Some(Exit::Success) => self.exit(now, "the process exits"),
+        running.age += 1;
+        running.has_met_fault |= has_fault;
+        let exit = running.process.step(now);
+        if self.pending_crash.is_some() && self.journal.take_interruption() {
+            return self.complete_crash();
+        }
+        self.kernel.settle();
+        match exit {
+            Some(Exit::Success) => {
+                self.lifetimes.add_success();
+                self.exit(now, "the process exits");
+            }
             Some(Exit::Error(error)) => {
+                // A node that has halted has run.
+                if running.host.halt().is_none() {
+                    self.lifetimes.add_error(running.age, running.has_met_fault);
+                }
                 self.exit(now, &format!("the process exits with an error: {error}"));
+                self.journal.count(|tally| tally.observe(&error));
                 self.last_error = Some(error);
             }
             None if running.terminating.is_some_and(|steps| steps > GRACE_PERIOD) => {
                 let text = format!(
-                    "the process of host {} still runs {} s after SIGTERM",
-                    self.id,
+                    "the process of {} still runs {} s after SIGTERM",
+                    self.journal.name_of(self.lane()),
                     GRACE_PERIOD / 1000
                 );
                 self.journal.fail(Cause::Shutdown, text);
@@ -104,8 +145,11 @@ impl Supervisor {
 
     /// Lets a millisecond pass in which the process does not run.
     pub(super) fn skip(&mut self) {
-        if self.running.as_mut().is_some_and(|running| !core::mem::replace(&mut running.is_paused, true)) {
+        let Some(running) = &mut self.running else { return };
+        running.has_met_fault = true;
+        if !core::mem::replace(&mut running.is_paused, true) {
             self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
+            lock(&self.context.site.node_faults).count_effect(self.kernel.id, FaultKind::Pause);
         }
     }
 
@@ -125,17 +169,53 @@ impl Supervisor {
         }
     }
 
-    /// Ends the process at once. A host that has none can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, cut: Cut) {
+    /// Ends the process at once, or during a change of a file before the time `latest`.
+    ///
+    /// A host that has no process can still lose its unsynced writes.
+    pub(super) fn crash(&mut self, window: &Window, cut: Cut, latest: u64) {
+        self.complete_crash();
+        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due: latest });
+        let mut stream = self.context.site.seed.stream("crash", window.id);
+        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < latest;
+        if can_wait && stream.chance(3, 4) {
+            let awaits_replacement = stream.chance(2, 3);
+            self.kernel.set_trigger(Some(Trigger { cut, awaits_replacement, skipped: stream.below(4) }));
+        } else {
+            self.complete_crash();
+        }
+    }
+
+    /// Carries out a crash that has waited until `now`, or any if it `must_end`.
+    pub(super) fn end_wait(&mut self, now: u64, must_end: bool) {
+        if self.pending_crash.as_ref().is_some_and(|crash| must_end || crash.due <= now) {
+            self.complete_crash();
+        }
+    }
+
+    fn complete_crash(&mut self) {
+        let Some(PendingCrash { window, cut, .. }) = self.pending_crash.take() else { return };
+        self.kernel.set_trigger(None);
         if self.is_running() {
             self.journal.event(self.lane(), Kind::End, "the process crashes");
+            lock(&lock(&self.context.site.node_faults).effects).count(window.id, window.fault.kind());
         }
         self.kill(cut);
+        self.context.messages.discard_unsent(self.kernel.id);
+    }
+
+    /// Describes how the program has failed at each start, if it has.
+    pub(super) fn failure_to_start(&self) -> Option<String> {
+        let age = self.running.as_ref().map_or(0, |running| running.age);
+        let error = self.last_error.as_ref()?;
+        self.lifetimes.has_never_started(age).then(|| {
+            let host = self.journal.name_of(self.lane());
+            format!("the program of {host} has never started: it returns an error each time, even without a fault:\n{error}")
+        })
     }
 
     /// Describes what is wrong with the host, if anything is.
     pub(super) fn trouble(&self) -> Option<String> {
-        let id = self.id;
+        let id = self.kernel.id;
         match (self.running.as_ref().map(|running| running.host.halt()), &self.last_error) {
             (Some(Some(halt)), _) => Some(format!(
                 "Node {id} has halted ({halt}), but its process still runs. Wait for `RaftNode::stopped`, and return."
@@ -150,20 +230,33 @@ impl Supervisor {
 
     /// Ends the process without a trace of its destructors, which a process that is killed does not run.
     pub(super) fn kill(&mut self, cut: Cut) {
-        Arc::clone(&self.journal).unobserved(|| self.end(cut));
+        if let Some(running) = &self.running {
+            self.lifetimes.add_kill(running.age);
+        }
+        self.cut_disk(cut);
+        Arc::clone(&self.journal).unobserved(self.lane(), || self.drop_process(cut));
     }
 
     fn exit(&mut self, now: u64, text: &str) {
         self.journal.event(self.lane(), Kind::End, text);
         let journal = Arc::clone(&self.journal);
-        journal.step(self.lane(), || journal.quietly(|| self.end(Cut::Killed)));
+        self.context.messages.release(self.kernel.id);
+        // The destructors of its tasks can still flush their files.
+        journal.step(self.lane(), || journal.quietly(|| self.drop_process(Cut::Killed)));
+        self.kernel.settle();
+        self.cut_disk(Cut::Killed);
         self.delay_restart(now);
     }
 
-    fn end(&mut self, cut: Cut) {
-        self.hardware.cut(cut, self.seed().stream("cut", self.journal.now()));
+    fn cut_disk(&self, cut: Cut) {
+        self.kernel.hardware.cut(cut, self.seed().stream("cut", self.journal.now()));
+    }
+
+    fn drop_process(&mut self, cut: Cut) {
+        let host = self.kernel.id;
+        self.context.connections.end_process(host, cut);
         if let Some(Running { process, .. }) = self.running.take() {
-            self.site.wires.datagrams.end_process(ip_address(self.id), || process.end());
+            self.context.site.wires.datagrams.end_process(ip_address(host), || process.end());
         }
     }
 
@@ -174,10 +267,10 @@ impl Supervisor {
 
     /// Returns the seed of the latest process.
     fn seed(&self) -> Seed {
-        self.site.seed.child("host", self.id).child("process", self.started)
+        self.context.site.seed.child("host", self.kernel.id).child("process", self.started)
     }
 
     fn lane(&self) -> Lane {
-        Lane::Application(self.id)
+        Lane::Application(self.kernel.id)
     }
 }

@@ -12,30 +12,24 @@ use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rivven_cluster::Client;
 use rivven_cluster::node::Caller;
 use rivven_cluster::rng::Stream;
-use rivven_cluster::{Client, ClientConfig};
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::sleep;
 
-use super::calls::Calls;
+use super::chaos::Chaos;
+use super::context::Context;
 use super::host::Host;
-use super::journal::Journal;
 use super::plan::FIRST_SCRIPTED;
 use super::process::Main;
 use super::resource::Resource;
 use super::schedule::Schedule;
 use super::settings::millis;
-use crate::cluster::world::hosts::pause::Turnstile;
-use crate::cluster::world::hosts::site::Site;
-use crate::cluster::world::identities::credentials;
-use crate::cluster::world::names::Names;
-use crate::kit::faults::{self, Fault, Window};
+use crate::kit::faults::{Fault, NODES_MAX_LARGE, Window};
 
 /// Time after which the supervisor restarts a process, in milliseconds.
 pub(super) const RESTART_DELAY: Range<u64> = 100..1000;
-
-/// Time in milliseconds after which one call of [`World::random_faults`] draws no more faults: a week.
-const NEVER: u64 = 7 * 24 * 3_600_000;
 
 /// The hosts and the network of one run. [`Simulation::run`](super::Simulation::run) passes it to the test.
 ///
@@ -47,9 +41,7 @@ const NEVER: u64 = 7 * 24 * 3_600_000;
 /// A method that takes the number of a host panics if there is no such host.
 #[derive(Clone)]
 pub struct World {
-    site: Site,
-    journal: Arc<Journal>,
-    calls: Calls,
+    context: Arc<Context>,
     pub(super) orders: Rc<RefCell<Orders>>,
 }
 
@@ -58,50 +50,41 @@ pub(super) type Program = Rc<dyn Fn(Host) -> Main>;
 
 /// What the test and the scheduler tell each other.
 pub(super) struct Orders {
-    pub(super) program: Option<Program>,
+    /// The program of each host that has one.
+    pub(super) programs: SortedMap<u64, Program>,
     pub(super) schedule: Schedule,
     /// The hosts that must have no process.
     pub(super) stopped: BTreeSet<u64>,
     /// The hosts that have one.
     pub(super) running: BTreeSet<u64>,
-    /// Number of calls of `random_faults` in progress.
-    pub(super) chaos: u64,
-    /// Whether random faults are drawn, and not taken from a given plan.
-    draws: bool,
-    /// Time in the plan at which the next call of `random_faults` begins.
-    planned_until: u64,
-    /// No run gets further in its plan.
-    faults_max: u64,
-    clients: u64,
+    pub(super) chaos: Chaos,
     random: Stream,
     restart_delays: Stream,
 }
 
+impl Orders {
+    /// Checks whether a fault is active, or the test keeps a host down.
+    pub(super) fn has_fault(&self) -> bool {
+        !self.schedule.active().is_empty() || !self.stopped.is_empty()
+    }
+}
+
 impl World {
-    pub(super) fn new(
-        site: Site,
-        journal: Arc<Journal>,
-        calls: Calls,
-        draws: bool,
-        faults_max: u64,
-    ) -> World {
+    pub(super) fn new(context: Arc<Context>, chaos: Chaos) -> World {
         let orders = Orders {
-            program: None,
+            programs: SortedMap::new(),
             schedule: Schedule::default(),
             stopped: BTreeSet::new(),
             running: BTreeSet::new(),
-            chaos: 0,
-            draws,
-            planned_until: 0,
-            faults_max,
-            clients: 0,
-            random: site.seed.stream("test", 0),
-            restart_delays: site.seed.stream("scripted crashes", 0),
+            chaos,
+            random: context.site.seed.stream("test", 0),
+            restart_delays: context.site.seed.stream("scripted crashes", 0),
         };
-        World { site, journal, calls, orders: Rc::new(RefCell::new(orders)) }
+        World { context, orders: Rc::new(RefCell::new(orders)) }
     }
 
-    /// Starts a program on every host. It is the `main` of each process, so it runs again after each restart.
+    /// Starts a program on every host of [`Simulation::new`](super::Simulation::new). It is the `main` of each process, so it runs
+    /// again after each restart.
     ///
     /// The program can spawn tasks, which pause and crash with it. If it returns, with or without an error, its process ends. What
     /// the closure captures is shared by all processes, and survives them.
@@ -109,38 +92,69 @@ impl World {
     /// `?` converts most errors. For a `Box<dyn Error + Send + Sync>`, use `.map_err(|error| error as Box<dyn Error>)`.
     ///
     /// A later call replaces the program for all later restarts, as a deployment does.
+    ///
+    /// # Panics
+    ///
+    /// If the simulation has no such host.
+    #[track_caller]
     pub fn start(&self, program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) {
-        let program = Rc::new(program);
-        let program: Program = Rc::new(move |host| {
-            let program = Rc::clone(&program);
-            Box::pin(async move { program(host).await })
-        });
-        let _replaced = self.orders.borrow_mut().program.replace(program);
+        let nodes = self.context.site.shape.nodes;
+        assert!(nodes > 0, "`Simulation::new(0)` has no host for this program; add one with `World::host`");
+        let program = boxed(program);
+        for host in 1..=nodes {
+            self.deploy(host, Rc::clone(&program));
+        }
+    }
+
+    /// Adds a host without a node, starts a program on it as [`start`](Self::start) does, and returns its number.
+    ///
+    /// The host meets the same faults as all others. Its program can open a [client](Host::client) of the cluster, and
+    /// [sockets](super::net) reach it by its name. If a host has this name already, such as `node2`, this replaces only its program.
+    ///
+    /// # Panics
+    ///
+    /// If the name is not a host name, or if the simulation would have more than 60 hosts.
+    #[track_caller]
+    pub fn host(
+        &self,
+        name: &str,
+        program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static,
+    ) -> u64 {
+        let host = self.find_or_add(name);
+        self.deploy(host, boxed(program));
+        host
     }
 
     /// Creates an external system from its model. The timeline has a lane with this name.
     pub fn resource<T: Send + 'static>(&self, name: &'static str, model: T) -> Resource<T> {
-        Resource::new(name, model, self.calls.clone())
+        Resource::new(name, model, Arc::clone(&self.context))
     }
 
     /// Opens a client on the host of the test, with a timeout of 10 s.
     ///
-    /// It reaches both sides of a [partition](Self::partition), but no [isolated](Self::isolate) host.
+    /// It reaches both sides of a [partition](Self::partition), but no [isolated](Self::isolate) host. Do not pass it to a program,
+    /// which would escape the faults of its host. If a program calls this, it gets a client like that of [`Host::client`].
+    ///
+    /// # Panics
+    ///
+    /// If the simulation has no nodes.
     #[must_use]
+    #[track_caller]
     pub fn client(&self) -> Client {
-        self.open_client(Caller::Client)
+        self.context.open_client(Caller::Client)
     }
 
     /// Opens a client like [`client`](Self::client) that has the rights of an operator.
     #[must_use]
+    #[track_caller]
     pub fn operator_client(&self) -> Client {
-        self.open_client(Caller::Operator)
+        self.context.open_client(Caller::Operator)
     }
 
     /// Returns the simulated time since the start of the run, like [`Host::now`].
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_millis(self.journal.now())
+        Duration::from_millis(self.context.journal.now())
     }
 
     /// Returns a random number that follows from the seed.
@@ -151,10 +165,12 @@ impl World {
 
     /// Injects faults that follow from the seed, for this time. All of them have ended when this returns or is dropped.
     ///
-    /// The [module](super#faults) lists them. If the test fails, they are shrunk. All calls of a run together
+    /// A fault can outlast only the timeouts that are shorter than this time, so allow a minute, and four times the longest timeout.
+    ///
+    /// `docs/test/services.md#faults` lists the faults. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
-        let _chaos = Chaos::begin(self, millis(duration));
+        let _period = Period::begin(self, millis(duration));
         sleep(duration).await;
         // The scheduler ends the last faults after this step.
         sleep(Duration::from_millis(1)).await;
@@ -221,19 +237,28 @@ impl World {
         self.orders.borrow_mut().stopped.remove(&host);
     }
 
-    fn open_client(&self, caller: Caller) -> Client {
-        let mut orders = self.orders.borrow_mut();
-        orders.clients += 1;
-        let seed = self.site.seed.child("client", orders.clients);
-        let environment = self.site.wires.environment(faults::Host::CLIENTS, 0, seed, Turnstile::default());
-        let addresses = (1..=self.site.shape.nodes).map(|host| Names::default().own(host).name()).collect();
-        let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
-        Client::open(
-            &environment.expect("the host of the test has a free port"),
-            &credentials(caller, 0),
-            config,
-        )
-        .expect("the credentials are valid")
+    #[track_caller]
+    fn find_or_add(&self, name: &str) -> u64 {
+        if let Some(host) = self.context.host_named(name).filter(|host| *host > 0) {
+            return host;
+        }
+        let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+            && self.context.resolve(name).is_err();
+        assert!(
+            is_name,
+            "{name:?} cannot name a host: begin with a letter, continue with letters, digits, `-`, `_` and `.`, and avoid \
+             `test` and `localhost`"
+        );
+        assert!(self.context.hosts() < NODES_MAX_LARGE, "a simulation has at most {NODES_MAX_LARGE} hosts");
+        let host = self.context.add_host(name.to_owned());
+        self.context.journal.with_plan(|plan| plan.name_host(host, name));
+        host
+    }
+
+    fn deploy(&self, host: u64, program: Program) {
+        // Its destructor may use the world.
+        let _replaced = self.orders.borrow_mut().programs.insert(host, program);
     }
 
     #[track_caller]
@@ -241,25 +266,25 @@ impl World {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
-        self.orders.borrow_mut().schedule.add_scripted(self.journal.now(), u64::MAX, fault);
+        self.orders.borrow_mut().schedule.add_scripted(self.context.journal.now(), u64::MAX, fault);
     }
 
     #[track_caller]
     fn end_process(&self, host: u64, fault: Fault) {
         self.resume(host);
-        let (now, mut orders) = (self.journal.now(), self.orders.borrow_mut());
+        let (now, mut orders) = (self.context.journal.now(), self.orders.borrow_mut());
         let delay = orders.restart_delays.between(RESTART_DELAY.start, RESTART_DELAY.end);
         orders.schedule.add_scripted(now, now + delay, fault);
     }
 
     fn end_scripted(&self, is_chosen: impl Fn(&Fault) -> bool) {
         let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED && is_chosen(&window.fault);
-        self.orders.borrow_mut().schedule.end(self.journal.now(), is_chosen);
+        self.orders.borrow_mut().schedule.end(self.context.journal.now(), is_chosen);
     }
 
     #[track_caller]
     fn assert_exists(&self, host: u64) {
-        let hosts = self.site.shape.nodes;
+        let hosts = self.context.hosts();
         assert!(
             (1..=hosts).contains(&host),
             "there is no host {host}: the simulation has hosts 1 to {hosts}"
@@ -269,47 +294,34 @@ impl World {
 
 impl fmt::Debug for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("World").field("hosts", &self.site.shape.nodes).finish_non_exhaustive()
+        f.debug_struct("World").field("hosts", &self.context.hosts()).finish_non_exhaustive()
     }
 }
 
-/// A call of [`World::random_faults`] in progress.
-struct Chaos<'a> {
+fn boxed(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) -> Program {
+    let program = Rc::new(program);
+    Rc::new(move |host| {
+        let program = Rc::clone(&program);
+        Box::pin(async move { program(host).await })
+    })
+}
+
+/// Ends a call of [`World::random_faults`] when it is dropped.
+struct Period<'a> {
     world: &'a World,
-    /// IDs of its faults.
-    faults: BTreeSet<u64>,
+    number: u64,
 }
 
-impl Chaos<'_> {
-    /// Schedules the faults of the next `length` milliseconds of the plan.
-    fn begin(world: &World, length: u64) -> Chaos<'_> {
-        let (now, mut orders) = (world.journal.now(), world.orders.borrow_mut());
-        let period = orders.planned_until..orders.planned_until + length.min(orders.faults_max).min(NEVER);
-        orders.planned_until = period.end;
-        orders.chaos += 1;
-        let mut faults = BTreeSet::new();
-        world.journal.with_plan(|plan| {
-            if orders.draws {
-                plan.draw(world.site.seed.stream("faults", period.start), period.clone());
-            }
-            for window in plan.faults.iter().filter(|window| period.contains(&window.begins)) {
-                let in_run = |time: u64| now + time.min(period.end) - period.start;
-                orders.schedule.add(Window {
-                    begins: in_run(window.begins),
-                    ends: in_run(window.ends),
-                    ..window.clone()
-                });
-                faults.insert(window.id);
-            }
-        });
-        Chaos { world, faults }
+impl Period<'_> {
+    fn begin(world: &World, length: u64) -> Period<'_> {
+        let Orders { chaos, schedule, .. } = &mut *world.orders.borrow_mut();
+        Period { world, number: chaos.begin(length, schedule) }
     }
 }
 
-impl Drop for Chaos<'_> {
+impl Drop for Period<'_> {
     fn drop(&mut self) {
-        let mut orders = self.world.orders.borrow_mut();
-        orders.chaos -= 1;
-        orders.schedule.end(self.world.journal.now(), |window| self.faults.contains(&window.id));
+        let Orders { chaos, schedule, .. } = &mut *self.world.orders.borrow_mut();
+        chaos.end(self.number, schedule);
     }
 }

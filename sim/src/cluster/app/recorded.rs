@@ -3,15 +3,19 @@
 use core::panic::Location;
 use core::time::Duration;
 use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::access::Authorizer;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Scope;
 use rivven_cluster::kv::{Command, own_command};
+use rivven_cluster::primitives::lock;
 use rivven_cluster::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
 
+use super::limits::LimitsByIndex;
 use super::marks::Marks;
 use super::ticket::Ticket;
 
@@ -59,6 +63,8 @@ pub struct Recorded<M> {
     condition: Cell<Condition>,
     /// Command that is applied in addition to the [`probe`], instead of a wrong result.
     silent: RefCell<Option<Bytes>>,
+    /// Limits that are lowered for a part of the run only.
+    limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
 /// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
@@ -126,6 +132,7 @@ impl<M> Recorded<M> {
             marks,
             condition,
             silent,
+            limits: None,
         }
     }
 
@@ -150,6 +157,7 @@ impl<M> Recorded<M> {
             marks,
             condition: other.condition.clone(),
             silent: other.silent.clone(),
+            limits: other.limits.clone(),
         }
     }
 
@@ -161,6 +169,15 @@ impl<M> Recorded<M> {
     /// Passes all commands on unchanged, because they come from an application that knows no tickets.
     pub(crate) fn without_tickets(self) -> Recorded<M> {
         Recorded { has_tickets: false, ..self }
+    }
+
+    /// Applies each entry under the limits for its index, which all nodes must share.
+    pub(crate) fn with_limits(self, limits: Arc<Mutex<LimitsByIndex>>) -> Recorded<M> {
+        Recorded { limits: Some(limits), ..self }
+    }
+
+    fn enter_limits(&self, context: &Context) -> Option<Scope> {
+        self.limits.as_ref().map(|limits| lock(limits).at(context.index).enter())
     }
 
     /// Returns a command as its client has created it.
@@ -312,6 +329,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             // Unlike `panic!`, this prints nothing.
             std::panic::resume_unwind(Box::new(INJECTED));
         }
+        let _limits = self.enter_limits(context);
         let bare = self.bare(command);
         // A command can reach the disk although its commit fails.
         self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
@@ -343,6 +361,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn deadline_reached(&mut self, context: &Context) {
         self.note_call();
         self.note_change(context, || Change::Timer);
+        let _limits = self.enter_limits(context);
         self.machine.deadline_reached(context);
     }
 
@@ -363,6 +382,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
         self.note_call();
         self.note_change(context, || Change::SessionEnd(session));
+        let _limits = self.enter_limits(context);
         self.machine.session_ended(context, session);
         if self.executed.is_some() {
             self.ended.borrow_mut().push(SessionEnd { session, index: context.index });

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-#[cfg(feature = "cluster")]
+#[cfg(feature = "redb")]
 use redb::StorageBackend;
 #[cfg(feature = "cluster")]
 use rivven_cluster::driver::{Owner, RedbStorage, StorageError};
@@ -293,7 +293,7 @@ impl Device {
     }
 }
 
-#[cfg(feature = "cluster")]
+#[cfg(feature = "redb")]
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
         Ok(to_u64(self.reachable()?.now().seen().len()))

@@ -5,6 +5,7 @@
 //! file, together with all later such operations, as on a journaling file system. The directory itself may be lost,
 //! with everything in it, until its parent is synced.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -72,6 +73,8 @@ pub struct Files {
     unsynced: Vec<NameChange>,
     files: SortedMap<u64, CachedFile>,
     last_file: u64,
+    /// The files that stay even without a name, once for each of their handles.
+    held: Vec<u64>,
     /// The last write: its file, offset and length.
     last_write: (u64, usize, usize),
 }
@@ -80,6 +83,8 @@ pub struct Files {
 enum NameChange {
     Add(String, u64),
     Rename(String, String),
+    /// Renames all files whose names begin with a prefix.
+    RenamePrefix(String, String),
     Remove(String),
 }
 
@@ -109,6 +114,7 @@ pub struct Image {
 pub struct SimFile {
     folder: SimFolder,
     file: u64,
+    is_held: bool,
 }
 
 impl SimFolder {
@@ -264,6 +270,11 @@ impl SimFolder {
         image.files.get(image.names.get(name)?).map(|content| content.copy(0..content.len()))
     }
 
+    /// Replaces the prefix `from` of all names by `to`, in one atomic change.
+    pub(crate) fn rename_prefix(&self, from: &str, to: &str) -> io::Result<()> {
+        self.change(FileOperation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
+    }
+
     /// Checks whether a file exists.
     pub(crate) fn has(&self, name: &str) -> bool {
         lock(&self.disk).now().seen.contains_key(name)
@@ -397,6 +408,7 @@ impl Files {
             seen: Arc::new(names.clone()),
             disk: Arc::new(names),
             unsynced: Vec::new(),
+            held: Vec::new(),
             last_file: files.keys().last().copied().unwrap_or(0),
             files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
             last_write: (0, 0, 0),
@@ -431,6 +443,13 @@ fn rename(names: &mut Arc<Names>, change: &NameChange) {
                 names.insert(to.clone(), file);
             }
         }
+        NameChange::RenamePrefix(from, to) => {
+            for name in Vec::from_iter(names.keys().filter(|name| name.starts_with(from)).cloned()) {
+                if let Some(file) = names.remove(&name) {
+                    names.insert(name.replacen(from, to, 1), file);
+                }
+            }
+        }
         NameChange::Remove(name) => _ = names.remove(name),
     }
 }
@@ -452,8 +471,8 @@ impl Contents for Files {
                 for change in self.unsynced.drain(..) {
                     rename(&mut self.disk, &change);
                 }
-                let seen = &self.seen;
-                self.files.retain(|file, _| seen.values().any(|named| named == file));
+                let kept = BTreeSet::from_iter(self.seen.values().chain(&self.held).copied());
+                self.files.retain(|file, _| kept.contains(file));
             }
             FileOperation::SyncOwnName => self.is_named = true,
             FileOperation::Write(file, offset, bytes) => {
@@ -522,13 +541,13 @@ impl Folder for SimFolder {
     fn open(&self, name: &str) -> io::Result<SimFile> {
         let file = self.readable()?.now().seen.get(name).copied();
         let file = file.ok_or(io::ErrorKind::NotFound)?;
-        Ok(SimFile { folder: self.clone(), file })
+        Ok(SimFile { folder: self.clone(), file, is_held: false })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let file = self.reachable()?.now().last_file + 1;
         self.change(FileOperation::Name(NameChange::Add(name.to_owned(), file)))?;
-        Ok(SimFile { folder: self.clone(), file })
+        Ok(SimFile { folder: self.clone(), file, is_held: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -563,6 +582,13 @@ impl Folder for SimFolder {
 }
 
 impl SimFile {
+    /// Keeps the content while this handle exists, even if the file is removed or replaced.
+    pub(crate) fn outlasting_its_name(mut self) -> SimFile {
+        lock(&self.folder.disk).change(|files| files.held.push(self.file));
+        self.is_held = true;
+        self
+    }
+
     /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
@@ -570,6 +596,18 @@ impl SimFile {
     /// The fault of the disk.
     pub fn set_length(&mut self, length: u64) -> io::Result<()> {
         self.folder.change(FileOperation::SetLength(self.file, to_usize(length)))
+    }
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        if self.is_held {
+            lock(&self.folder.disk).change(|files| {
+                if let Some(place) = files.held.iter().position(|held| *held == self.file) {
+                    files.held.swap_remove(place);
+                }
+            });
+        }
     }
 }
 
@@ -612,7 +650,7 @@ mod tests {
 
     #[test]
     fn synced_data_survives_and_unsynced_data_may_be_lost() {
-        let mut outcomes = std::collections::BTreeSet::new();
+        let mut outcomes = BTreeSet::new();
         for number in 0..40 {
             let folder = SimFolder::default().attach();
             let mut file = folder.create("kept").unwrap();

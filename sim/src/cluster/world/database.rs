@@ -21,8 +21,7 @@ pub(super) fn is_on_disk(app: &impl Application) -> bool {
 impl DatabaseDisk {
     /// Opens the state machine of a release. A new database is created atomically.
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
-        let faults = self.device.disk_faults().or(self.device.files().disk_faults());
-        self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        self.forget_faults();
         let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
         // The application has just set the original capacity.
@@ -36,6 +35,12 @@ impl DatabaseDisk {
             self.replace(DatabaseImage::default());
         }
         machine
+    }
+
+    /// Forgets the faults that have ended. They explain no error of a new process.
+    pub(super) fn forget_faults(&mut self) {
+        let faults = self.device.disk_faults().or(self.device.files().disk_faults());
+        self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
     }
 
     /// Completes all writes and syncs. Call this before a node learns that one has returned.

@@ -4,8 +4,8 @@
 //!   quinn ─► faults of the plan ─► turmoil's link ─► mailbox, until the datagram is due ─► quinn
 //! ```
 
-use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::pin::{Pin, pin};
+use core::task::{Context, Poll, Waker};
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,7 +20,6 @@ use turmoil::net::UdpSocket;
 use super::clock::sim_nanos;
 use super::plan::Plan;
 use super::socket::{AlwaysWritable, Datagrams, SimSocket};
-use crate::kit::faults::Host;
 
 /// Maximum length of a packet on turmoil's network: the time of sending and the delay, 8 bytes each, then the datagram.
 const PACKET_BYTES_MAX: usize = 16 + 65_535;
@@ -42,9 +41,8 @@ struct Arrivals {
 }
 
 impl LinkSocket {
-    /// Binds `port` (0 for any free port) on the current turmoil host, which `datagrams` knows as `host` at `address`.
-    pub(super) async fn bind(
-        host: Host,
+    /// Binds `port` (0 for any free port) on the current turmoil host, which has this address.
+    pub(super) fn bind(
         address: IpAddr,
         port: u16,
         datagrams: Datagrams,
@@ -52,9 +50,14 @@ impl LinkSocket {
     ) -> io::Result<LinkSocket> {
         let any: IpAddr =
             if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let link = Arc::new(UdpSocket::bind((any, port)).await?);
-        let mailbox =
-            SimSocket::bind(datagrams.address_of(host)?, link.local_addr()?.port(), datagrams.clone())?;
+        // A node opens its sockets synchronously.
+        let Poll::Ready(link) =
+            pin!(UdpSocket::bind((any, port))).poll(&mut Context::from_waker(Waker::noop()))
+        else {
+            unreachable!("turmoil binds a socket at once");
+        };
+        let link = Arc::new(link?);
+        let mailbox = SimSocket::bind(address, link.local_addr()?.port(), datagrams.clone())?;
         let arrivals = Arrivals { next: readable(&link), buffer: vec![0; PACKET_BYTES_MAX] };
         Ok(LinkSocket { mailbox, datagrams, plan, link, arrivals: Mutex::new(arrivals) })
     }

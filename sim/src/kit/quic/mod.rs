@@ -73,7 +73,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Mutex, Once};
 use std::time::UNIX_EPOCH;
 
-use quinn::{Endpoint, TokioRuntime};
+use quinn::{AsyncUdpSocket, Endpoint, TokioRuntime};
 use rivven_cluster::primitives::{lock, to_u64};
 use rivven_cluster::rng::Seed;
 
@@ -201,16 +201,11 @@ impl Network {
             let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
             io::Error::new(io::ErrorKind::NotFound, reason)
         })?;
-        for (number, name) in (1..).zip(&*self.hosts) {
-            self.datagrams.place(turmoil::lookup(name.as_str()), Host(number));
-        }
-        self.start.call_once(|| entropy::begin(self.seed));
+        let socket = self.socket(host, port)?;
         let (server, client) = tls::configure(self.seed, &self.hosts)?;
         let (server, client) = (self.server_config(server)?, self.client_config(client)?);
-        let (datagrams, plan) = (self.datagrams.clone(), Arc::clone(&self.plan));
-        let socket = LinkSocket::bind(Host(number), turmoil::lookup(host), port, datagrams, plan).await?;
         let config = tls::endpoint_config(self.seed, number, self.next_number());
-        let (socket, runtime) = (Arc::new(socket), Arc::new(TokioRuntime));
+        let runtime = Arc::new(TokioRuntime);
         let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
         endpoint.set_default_client_config(client);
         Ok(endpoint)
@@ -244,6 +239,20 @@ impl Network {
     #[must_use]
     pub fn effects(&self) -> Effects {
         lock(&self.effects).clone()
+    }
+
+    /// Opens a socket on the current turmoil host, whose name is `host`. One that the network lacks meets the faults of clients.
+    pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        for (number, name) in (1..).zip(&*self.hosts) {
+            self.datagrams.place(turmoil::lookup(name.as_str()), Host(number));
+        }
+        self.start.call_once(|| entropy::begin(self.seed));
+        Ok(Arc::new(LinkSocket::bind(
+            turmoil::lookup(host),
+            port,
+            self.datagrams.clone(),
+            Arc::clone(&self.plan),
+        )?))
     }
 
     fn nodes(&self) -> u64 {

@@ -71,10 +71,16 @@ impl Datagrams {
         lock(&self.post).hosts.insert(address, host);
     }
 
+    /// Discards all datagrams until the [end of the process](Self::end_process) that is running.
+    #[cfg(feature = "application")]
+    pub(crate) fn mute(&self) {
+        lock(&self.post).is_muted = true;
+    }
+
     /// Drops the process of the host at `address` without letting it send, and frees all ports of that host.
     #[cfg(feature = "application")]
     pub(crate) fn end_process(&self, address: IpAddr, drop_process: impl FnOnce()) {
-        lock(&self.post).is_muted = true;
+        self.mute();
         drop_process();
         let mut post = lock(&self.post);
         post.is_muted = false;
@@ -116,7 +122,7 @@ impl Datagrams {
     }
 
     /// Puts a datagram into the mailbox of its destination, which can read it from the time `due` on, in nanoseconds.
-    pub(super) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
+    pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
         let mut post = lock(&self.post);
         post.sent += 1;
         let due = (due, post.sent);
@@ -128,6 +134,7 @@ impl Datagrams {
     }
 
     /// Returns the IP address of a host.
+    #[cfg(feature = "application")]
     pub(crate) fn address_of(&self, host: Host) -> io::Result<IpAddr> {
         let placed = lock(&self.post).hosts.iter().find(|(_, placed)| **placed == host).map(|(ip, _)| *ip);
         placed.ok_or(io::ErrorKind::AddrNotAvailable.into())

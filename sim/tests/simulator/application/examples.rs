@@ -9,15 +9,18 @@ mod jobs;
 mod one_active;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
-use axum::http::{Request, StatusCode};
+use axum::serve::Listener;
 use rivven_cluster::KeyValue;
-use rivven_sim::application::{Host, Simulation, World};
+use rivven_seeded_std::SeededStd as _;
+use rivven_sim::application::net::{TcpListener, TcpStream};
+use rivven_sim::application::{Host, Resource, Simulation, World};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
-use tower::ServiceExt as _;
+use tokio::time::{sleep, timeout};
 
 use super::{millis, seconds};
 
@@ -89,40 +92,74 @@ struct Callers {
     cached: BTreeMap<u64, u64>,
 }
 
-/// Sends a request to the routes, and returns the total in the answer.
-async fn request(routes: &Router, method: &str) -> Result<u64, StatusCode> {
-    let request = Request::builder().method(method).uri("/counters/apples").body(Body::empty());
-    let Ok(response) = routes.clone().oneshot(request.expect("a valid request")).await;
-    let (status, body) =
-        (response.status(), to_bytes(response.into_body(), 1000).await.expect("a short body"));
-    String::from_utf8_lossy(&body).parse().map_err(|_| status)
+/// Lets axum accept simulated connections.
+struct Simulated(TcpListener);
+
+impl Listener for Simulated {
+    type Io = TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+        self.0.accept().await.expect("a simulated listener does not fail")
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+/// Sends a request to a host over HTTP, and returns the total in a successful response.
+async fn request(host: u64, method: &str) -> Option<u64> {
+    let exchange = async {
+        let mut stream = TcpStream::connect(format!("node{host}:80")).await?;
+        let head =
+            format!("{method} /counters/apples HTTP/1.1\r\nhost: node{host}\r\nconnection: close\r\n\r\n");
+        stream.write_all(head.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        io::Result::Ok(response)
+    };
+    let response = timeout(seconds(5), exchange).await.ok()?.ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    // A connection can end in the middle of the body.
+    let is_complete = head.contains(&format!("content-length: {}\r", body.len()));
+    if head.starts_with("HTTP/1.1 200") && is_complete { body.parse().ok() } else { None }
+}
+
+/// Adds to the counter through one host, and reads the cache of that host.
+async fn call_forever(host: u64, callers: Resource<Callers>) {
+    loop {
+        callers.update(|seen| seen.added += 1);
+        if let Some(total) = request(host, "POST").await {
+            callers.update(|seen| {
+                assert!(total <= seen.added, "{} requests have added {total}", seen.added);
+                assert!(seen.totals.insert(total), "two requests got the total {total}");
+            });
+        }
+        if let Some(cached) = request(host, "GET").await {
+            callers.update(|seen| seen.cached.insert(host, cached));
+        }
+        sleep(millis(200)).await;
+    }
 }
 
 #[test]
 fn http_service_counts_each_request_once_and_keeps_its_caches_current() {
-    Simulation::new(3).run(async |world: World| {
-        let callers = world.resource("callers", Callers::default());
-        let seen = callers.clone();
-        world.start(async move |host: Host| {
-            let serve = async |routes: Router, mut drains: oneshot::Receiver<()>| {
-                while drains.try_recv().is_err() {
-                    seen.update(|seen| seen.added += 1);
-                    let (added, cached) = (request(&routes, "POST").await, request(&routes, "GET").await);
-                    seen.update(|seen| {
-                        seen.added -= u64::from(added == Err(StatusCode::SERVICE_UNAVAILABLE));
-                        seen.cached.insert(host.id(), cached.unwrap_or(0));
-                        let Ok(total) = added else { return };
-                        assert!(total <= seen.added, "{} requests have added {total}", seen.added);
-                        assert!(seen.totals.insert(total), "two requests got the total {total}");
-                    });
-                    sleep(millis(200)).await;
-                }
-                Ok(())
+    // hyper puts the date into each response.
+    Simulation::new(3).seeded_std().run(async |world: World| {
+        world.start(async |host: Host| {
+            let serve = async |routes: Router, drains: oneshot::Receiver<()>| {
+                let listener = Simulated(TcpListener::bind("0.0.0.0:80").await?);
+                axum::serve(listener, routes).with_graceful_shutdown(async { _ = drains.await }).await
             };
             let cache = http_service::Cache::default();
             let node = host.node(http_service::state_machine(&cache)).await?;
             http_service::run(node, cache, serve, host.terminated()).await
         });
+        let callers = world.resource("callers", Callers::default());
+        for host in 1..=3 {
+            tokio::spawn(call_forever(host, callers.clone()));
+        }
 
         world.random_faults(seconds(15)).await;
         world.restart(1).await;

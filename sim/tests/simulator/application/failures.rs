@@ -38,6 +38,8 @@ fn panic_in_any_task_fails_the_test() {
     assert_says(&blocking, &["at 0.250 s: host 2 panicked", "on a thread"]);
     let socket = failure_of(one_seed(), async || drop(tokio::net::UdpSocket::bind("127.0.0.1:0").await));
     assert_says(&socket, &["Real sockets do not work in a simulation"]);
+    let signal = failure_of(one_seed(), async || drop(tokio::signal::ctrl_c().await));
+    assert_says(&signal, &["`Host::terminated`"]);
 }
 
 #[test]

@@ -10,18 +10,7 @@ use rivven_cluster::{ClientError, KeyValue, StateMachine};
 use rivven_sim::application::{Host, Simulation, World};
 use tokio::time::{Instant, sleep};
 
-use super::{Outcome, assert_says, millis, seconds};
-
-/// Runs one seed, which must pass and be deterministic.
-#[track_caller]
-fn passes(hosts: u64, test: impl AsyncFn(World) -> Outcome + Send + Sync + 'static) {
-    let summary = Simulation::new(hosts).seeds(0..1).try_run(test).expect("the seed passes");
-    assert_eq!(summary.nondeterminism(), None);
-}
-
-async fn key_value_node(host: Host) -> Outcome {
-    Ok(host.node(KeyValue::default()).await?.stopped().await?)
-}
+use super::{assert_says, key_value_node, millis, passes, seconds};
 
 #[test]
 fn pause_stops_spawned_tasks_but_not_their_clock() {

@@ -3,12 +3,21 @@
 mod embedding;
 mod examples;
 mod failures;
+mod files;
 mod hosts;
+mod network;
 mod planted;
 mod recipes;
+mod roles;
+mod seeded_std;
+mod summaries;
+mod timeouts;
 
 use std::error::Error;
 use std::time::Duration;
+
+use rivven_cluster::KeyValue;
+use rivven_sim::application::{Host, Simulation, World};
 
 type Outcome = Result<(), Box<dyn Error>>;
 
@@ -18,6 +27,17 @@ fn seconds(count: u64) -> Duration {
 
 fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
+}
+
+/// Runs one seed, which must pass and be deterministic.
+#[track_caller]
+fn passes(hosts: u64, test: impl AsyncFn(World) -> Outcome + Send + Sync + 'static) {
+    let summary = Simulation::new(hosts).seeds(0..1).try_run(test).expect("the seed passes");
+    assert_eq!(summary.nondeterminism(), None);
+}
+
+async fn key_value_node(host: Host) -> Outcome {
+    Ok(host.node(KeyValue::default()).await?.stopped().await?)
 }
 
 /// Checks that a text contains all of these parts.

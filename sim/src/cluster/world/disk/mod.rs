@@ -234,9 +234,14 @@ impl NodeDisk {
 
     /// Ends the process, and decides what happens to the write in progress.
     pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
+        self.database.cut(cut, &mut random.clone());
+        self.cut_log(cut, random)
+    }
+
+    /// Does the same for the log only.
+    pub(super) fn cut_log(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
         self.catch_up();
         self.write = None;
-        self.database.cut(cut, &mut random.clone());
         match &mut self.log {
             LogDisk::Batches(disk) => disk.cut(random),
             LogDisk::Stored(disk) => disk.cut(cut, random),

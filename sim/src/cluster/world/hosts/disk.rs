@@ -132,6 +132,10 @@ impl Disk for SimDisk {
         Box::pin(core::future::ready(result.unwrap_or(UpkeepResult::Declined)))
     }
 
+    fn regains_room(&mut self) -> bool {
+        self.work(NodeDisk::regains_room)
+    }
+
     async fn close(&mut self) {
         self.work(|disk| {
             disk.settle();

@@ -8,6 +8,8 @@ use rivven_cluster::rng::Stream;
 use super::clock::SkewedClock;
 use super::pause::Turnstile;
 use crate::cluster::scenario::shape::Store;
+use crate::cluster::storage::block_device::Device;
+use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::disk::NodeDisk;
 use crate::kit::faults::{Cut, Fault};
 
@@ -34,6 +36,41 @@ impl Hardware {
     /// Ends the access of a node to the disk, and decides which of its unsynced writes survive.
     pub(crate) fn cut(&self, cut: Cut, mut random: Stream) {
         lock(&self.disk).cut(cut, &mut random);
+    }
+
+    /// Does the same for its log only, so that its process keeps the database.
+    pub(crate) fn cut_log(&self, cut: Cut, mut random: Stream) {
+        lock(&self.disk).cut_log(cut, &mut random);
+    }
+
+    /// Returns the device of the database, which each later cut affects.
+    pub(crate) fn database_device(&self) -> Device {
+        let database = &mut lock(&self.disk).database;
+        database.is_used = true;
+        database.device.clone()
+    }
+
+    /// Checks whether a fault explains an error of the database, since [`forget_faults`](Self::forget_faults).
+    pub(crate) fn database_may_fail(&self) -> bool {
+        let database = &lock(&self.disk).database;
+        database.is_used && database.may_fail
+    }
+
+    /// Forgets the faults of the database that have ended.
+    pub(crate) fn forget_faults(&self) {
+        lock(&self.disk).database.forget_faults();
+    }
+
+    /// Lets the files of the log grow only a little more.
+    pub(crate) fn limit_log(&self, mut random: Stream) {
+        lock(&self.disk).limit(Some(random.below(SEGMENT_BYTES)));
+    }
+
+    /// Lifts that limit. Returns whether it has refused a write.
+    pub(crate) fn lift_limit(&self) -> bool {
+        let mut disk = lock(&self.disk);
+        disk.limit(None);
+        disk.has_lacked_room()
     }
 
     /// Begins or ends a fault that the disk reports as an error.

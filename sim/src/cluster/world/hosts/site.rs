@@ -113,20 +113,25 @@ impl Site {
         Ok(Parts {
             gossip: gossip.transpose()?,
             seams: listen(PORT, seed)?,
-            storage: SimDisk {
-                host,
-                node: config.id.value(),
-                disk: Arc::clone(&hardware.disk),
-                dedicated: None,
-                latency: seed.stream("disk latency", 0),
-                shape: self.shape.clone(),
-                node_faults: Arc::clone(&self.node_faults),
-                checkers: Arc::clone(&self.checkers),
-                under_way: Vec::new(),
-            },
+            storage: self.disk(host, hardware, config, seed),
             durable,
             clock: hardware.clock.clone(),
         })
+    }
+
+    /// Returns the disk of a node. `seed` is that of the node.
+    pub(crate) fn disk(&self, host: u64, hardware: &Hardware, config: &Config, seed: Seed) -> SimDisk {
+        SimDisk {
+            host,
+            node: config.id.value(),
+            disk: Arc::clone(&hardware.disk),
+            dedicated: None,
+            latency: seed.stream("disk latency", 0),
+            shape: self.shape.clone(),
+            node_faults: Arc::clone(&self.node_faults),
+            checkers: Arc::clone(&self.checkers),
+            under_way: Vec::new(),
+        }
     }
 
     /// Returns the function that opens the sockets of the clients of a node.

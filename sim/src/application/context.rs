@@ -1,0 +1,179 @@
+//! [`Context`]: what the threads of a run share. Sockets and files find their host through it.
+
+use core::cell::RefCell;
+use core::time::Duration;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::Caller;
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+use rivven_cluster::quic::{BoxFuture, Credentials, Environment, Resolver};
+use rivven_cluster::testing::Replicas;
+use rivven_cluster::{Client, ClientConfig};
+
+use super::connections::Connections;
+use super::hooks::catch_panics;
+use super::journal::Journal;
+use super::kernel::Kernel;
+use super::messages::Messages;
+use super::settings::ip_address;
+use super::system::{InstallSystem, System};
+use crate::cluster::app::LimitsByIndex;
+use crate::cluster::world::hosts::pause::Turnstile;
+use crate::cluster::world::hosts::site::Site;
+use crate::cluster::world::identities;
+use crate::cluster::world::names::Names;
+use crate::kit::faults::Host;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<Context>>> = const { RefCell::new(None) };
+}
+
+pub(super) struct Context {
+    pub(super) site: Site,
+    pub(super) journal: Arc<Journal>,
+    pub(super) messages: Messages,
+    pub(super) connections: Connections,
+    /// The lowered limits of all state machines.
+    pub(super) limits: Arc<Mutex<LimitsByIndex>>,
+    pub(super) replicas: Replicas,
+    /// The hosts by number. Host 0 runs the test.
+    kernels: Mutex<Vec<Arc<Kernel>>>,
+    /// Number of clients and gossip members so far. Each has its own random numbers.
+    endpoints: AtomicU64,
+    system: System,
+    install_system: Option<InstallSystem>,
+}
+
+impl Context {
+    /// Creates the context of a run, with the host of the test and those of the nodes.
+    pub(super) fn new(site: Site, journal: Arc<Journal>, install_system: Option<InstallSystem>) -> Context {
+        let messages = Messages::new(site.clone(), Arc::clone(&journal));
+        let context = Context {
+            connections: Connections::new(messages.clone(), site.seed.stream("tcp", 0)),
+            system: System::new(site.seed, Arc::clone(&journal)),
+            site,
+            journal,
+            messages,
+            limits: Arc::default(),
+            replicas: Replicas::default(),
+            kernels: Mutex::default(),
+            endpoints: AtomicU64::new(0),
+            install_system,
+        };
+        context.add_host("test".to_owned());
+        for node in 1..=context.site.shape.nodes {
+            context.add_host(format!("node{node}"));
+        }
+        context
+    }
+
+    /// Makes the present thread part of this run, for the rest of its life.
+    pub(super) fn enter(self: &Arc<Context>) {
+        catch_panics(&self.journal);
+        CURRENT.set(Some(Arc::clone(self)));
+        if let Some(install) = self.install_system {
+            install(self.system.clone());
+        }
+    }
+
+    /// Returns the run of the present thread, and the host whose code is running.
+    pub(super) fn current() -> io::Result<(Arc<Context>, Arc<Kernel>)> {
+        let context = CURRENT.try_with(|current| current.borrow().clone()).ok().flatten().ok_or_else(|| {
+            let text = "simulated sockets and files exist only in the tasks of a `Simulation`, and in `spawn_blocking`";
+            io::Error::new(ErrorKind::Unsupported, text)
+        })?;
+        context.journal.stop_if_interrupted();
+        let kernel = context.kernel(context.journal.host());
+        Ok((context, kernel))
+    }
+
+    /// Adds a host, and returns its number.
+    pub(super) fn add_host(&self, name: String) -> u64 {
+        let mut kernels = lock(&self.kernels);
+        let id = to_u64(kernels.len());
+        self.site.wires.place(ip_address(id), Host(id));
+        kernels.push(Arc::new(Kernel::new(id, name, &self.site)));
+        id
+    }
+
+    /// Returns the number of hosts, without that of the test.
+    pub(super) fn hosts(&self) -> u64 {
+        to_u64(lock(&self.kernels).len()) - 1
+    }
+
+    pub(super) fn kernel(&self, host: u64) -> Arc<Kernel> {
+        Arc::clone(&lock(&self.kernels)[to_usize(host)])
+    }
+
+    pub(super) fn host_named(&self, name: &str) -> Option<u64> {
+        lock(&self.kernels)
+            .iter()
+            .find(|kernel| kernel.name.eq_ignore_ascii_case(name))
+            .map(|kernel| kernel.id)
+    }
+
+    /// Returns the host that a process on `caller` reaches at an address.
+    pub(super) fn host_at(&self, caller: u64, ip: IpAddr) -> Option<u64> {
+        if ip.is_loopback() || ip.is_unspecified() {
+            return Some(caller);
+        }
+        (0..=self.hosts()).find(|host| ip_address(*host) == ip)
+    }
+
+    /// Resolves the name of a host, or parses an IP address.
+    pub(super) fn resolve(&self, name: &str) -> io::Result<IpAddr> {
+        if let Ok(ip) = name.trim_start_matches('[').trim_end_matches(']').parse() {
+            return Ok(ip);
+        }
+        if name.eq_ignore_ascii_case("localhost") {
+            return Ok(Ipv4Addr::LOCALHOST.into());
+        }
+        self.host_named(name).map(ip_address).ok_or_else(|| {
+            let names = Vec::from_iter(lock(&self.kernels).iter().map(|kernel| kernel.name.clone()));
+            let text = format!("there is no host {name:?}: the simulation has {}", names.join(", "));
+            io::Error::new(ErrorKind::NotFound, text)
+        })
+    }
+
+    /// Opens the socket of a QUIC endpoint on a host. Port 0 selects a free port.
+    pub(super) fn environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
+        let seed = self.site.seed.child("client", self.endpoints.fetch_add(1, Ordering::Relaxed) + 1);
+        let environment = self.site.wires.environment(Host(host), port, seed, Turnstile::default())?;
+        Ok(Environment { resolver: Arc::new(HostNames(Arc::clone(self))), ..environment })
+    }
+
+    /// Opens a client of the cluster on the host whose code is running.
+    #[track_caller]
+    pub(super) fn open_client(self: &Arc<Context>, caller: Caller) -> Client {
+        let nodes = self.site.shape.nodes;
+        assert!(nodes > 0, "a client needs a cluster: pass the number of its nodes to `Simulation::new`");
+        let host = self.journal.host();
+        let environment = self.environment(host, 0).expect("a host has a free port");
+        let addresses = (1..=nodes).map(|node| Names::default().own(node).name()).collect();
+        let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
+        Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")
+    }
+}
+
+/// Returns the credentials of a caller.
+///
+/// Only the first run of a program issues them. That creates `HashMap`s, which changes the keys of all later ones on the same
+/// thread, so it happens on another one.
+pub(super) fn credentials(caller: Caller) -> Credentials {
+    std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, 0)).join())
+        .expect("the simulator's authority issues any certificate")
+}
+
+/// Resolves the names of all hosts for a QUIC endpoint.
+struct HostNames(Arc<Context>);
+
+impl Resolver for HostNames {
+    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+        let address = self.0.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
+        Box::pin(core::future::ready(address))
+    }
+}

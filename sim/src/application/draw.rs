@@ -1,0 +1,405 @@
+//! Draws the random faults of one call of [`World::random_faults`](super::World::random_faults).
+//!
+//! ```text
+//!   long:      ├───── host 2 is paused ─────┤                      ├──── host 1 is isolated ────┤
+//!   short:                                   ├┤ ├──┤├┤  ├─┤           ├┤      ├───┤      ├┤      ├──┤ ├┤
+//! ```
+//!
+//! Short faults find races and bugs of recovery. Long ones outlast timeouts, so that a lease expires and another host takes over.
+//! Each seed draws one scale for its long faults, and places them so that they fit into the period. The two kinds take turns: after
+//! a crash, a lock stays with the dead process for its TTL, so constant short faults would leave no holder to pause.
+//!
+//! Most bugs need a fault of the one host that does the work, such as the holder of a lock. So each fault is drawn when it begins,
+//! and most hit a busy host. The plan records that host, so it replays and shrinks without this module.
+//!
+//! A late request does the most harm between two requests of its successor. So half of the long faults end just after a host that
+//! was idle has begun to work.
+//!
+//! A restart also repairs: it ends a hang, and rebuilds a stale cache. So some seeds end no process, or those of only one host.
+//!
+//! Times are in milliseconds of the plan.
+
+use core::num::NonZeroU16;
+use core::ops::Range;
+
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::rng::Stream;
+
+use super::plan::{OF_PROCESSES, OTHERS, Plan};
+use super::schedule::PAUSE_DELAY_MAX;
+use crate::kit::faults::bursts::{self, collide};
+use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
+use crate::kit::runtime::choice::pick;
+
+/// The lengths of short faults.
+const SHORT: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
+/// The scale that outlasts a lease or a request of 10 s, and the failover after it.
+const LEASE_SCALE: u64 = 14_000;
+/// The scale that outlasts the 30 s for which a producer retries.
+const RETRY_SCALE: u64 = 36_000;
+/// Time in which a cluster forms and its application begins to work.
+const STARTUP: u64 = 2500;
+/// Longest time for which a long fault waits until a host is busy. A lease of 10 s expires within it.
+const RECOVERY: u64 = 12_000;
+/// Shortest fault that a takeover ends. A pause of this length takes effect at the same time as a longer one.
+const TAKEOVER_MIN: u64 = 4 * PAUSE_DELAY_MAX;
+/// The kinds of long faults other than pauses.
+const LONG: [FaultKind; 9] = {
+    use FaultKind::{DiskFills, Isolation, Partition, PowerLoss, Restart, Unreachable};
+    [Isolation, Isolation, Isolation, Partition, Unreachable, Restart, PowerLoss, DiskFills, DiskFills]
+};
+
+/// The kinds of faults that take a quorum away.
+const OUTAGES: [FaultKind; 5] = {
+    use FaultKind::{DiskFills, Isolation, PowerLoss};
+    [Isolation, Isolation, PowerLoss, DiskFills, DiskFills]
+};
+
+/// The hosts that a fault can hit.
+pub(super) struct Targets {
+    /// Number of all hosts.
+    pub(super) hosts: u64,
+    /// Number of the first hosts, which have nodes.
+    pub(super) nodes: u64,
+    /// The hosts whose programs have just sent or stored something.
+    pub(super) busy: Vec<u64>,
+    /// Those of them that have called a resource.
+    pub(super) callers: Vec<u64>,
+}
+
+/// The hosts whose processes the faults may end.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Crashes {
+    Nowhere,
+    /// One host, once it is chosen.
+    OneHost(Option<u64>),
+    Anywhere,
+}
+
+/// A long fault that ends when another host takes over.
+struct Takeover {
+    ids: Range<u64>,
+    during: Range<u64>,
+    /// The hosts that have not been busy since it began.
+    idle: Vec<u64>,
+}
+
+pub(super) struct Draw {
+    stream: Stream,
+    ends: u64,
+    /// Longest time between the starts of two short faults.
+    gap_max: u64,
+    /// Shortest length of a long fault.
+    scale: u64,
+    /// Whether short faults leave a quorum, without which no other host can take over.
+    spares_quorum: bool,
+    crashes: Crashes,
+    takeover: Option<Takeover>,
+    next_short: u64,
+    /// Time from which short faults rest, so that the next long one finds a busy host.
+    next_long: u64,
+    /// Whether any host has been busy. Some programs never are.
+    has_seen_work: bool,
+    /// The faults that a new one can collide with.
+    recent: Vec<Window>,
+}
+
+impl Draw {
+    pub(super) fn new(mut stream: Stream, period: &Range<u64>) -> Draw {
+        let length = period.end - period.start;
+        let startup = period.start + STARTUP.min(length / 4);
+        let (next_short, next_long) = match stream.below(8) {
+            0 | 1 => (period.start, period.end),
+            2 => (period.start, startup + stream.below(length / 2 + 1)),
+            _ => (period.end, startup + stream.below(length / 10 + 1)),
+        };
+        let scale = if stream.chance(1, 2) { LEASE_SCALE } else { RETRY_SCALE };
+        Draw {
+            ends: period.end,
+            gap_max: *pick(&mut stream, &[500, 1500, 3000]),
+            // A long period is for an application with long timeouts.
+            scale: if stream.chance(1, 2) { scale.max(length / 4) } else { scale },
+            spares_quorum: stream.chance(2, 3),
+            crashes: *pick(
+                &mut stream,
+                &[Crashes::Nowhere, Crashes::OneHost(None), Crashes::Anywhere, Crashes::Anywhere],
+            ),
+            takeover: None,
+            next_short,
+            next_long,
+            has_seen_work: false,
+            recent: Vec::new(),
+            stream,
+        }
+    }
+
+    /// Draws the number of changes that the history for watches holds, or `None` for the limit of production.
+    pub(super) fn history(&mut self) -> Option<NonZeroU16> {
+        NonZeroU16::new(*pick(&mut self.stream, &[0, 0, 2, 8, 32]))
+    }
+
+    pub(super) fn is_due(&self, now: u64) -> bool {
+        now < self.ends && (self.next_short.min(self.next_long) <= now || self.takeover.is_some())
+    }
+
+    /// Shortens the long fault in the plan if another host has just taken over. Returns its IDs and its new end.
+    pub(super) fn end_at_takeover(
+        &mut self,
+        now: u64,
+        targets: &Targets,
+        plan: &mut Plan,
+    ) -> Option<(Range<u64>, u64)> {
+        let Takeover { ids, during, mut idle } = self.takeover.take().filter(|it| now < it.during.end)?;
+        let has_taken_over = idle.extract_if(.., |host| targets.busy.contains(host)).count() > 0;
+        if !has_taken_over || now < during.start + TAKEOVER_MIN {
+            self.takeover = Some(Takeover { ids, during, idle });
+            return None;
+        }
+        // The first request of the successor takes a few milliseconds.
+        let ends = during.end.min(now + self.stream.between(1, 4));
+        for window in plan.faults.iter_mut().chain(&mut self.recent).filter(|window| ids.contains(&window.id))
+        {
+            window.ends = ends;
+        }
+        self.next_short = self.next_short.min(ends);
+        self.plan_next_long(ends);
+        Some((ids, ends))
+    }
+
+    /// Adds the faults that begin at `now` to the plan.
+    pub(super) fn add_due(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+        self.recent.retain(|window| window.ends + 1000 > now);
+        self.has_seen_work |= !targets.busy.is_empty();
+        if now < self.next_long {
+            if self.next_short <= now {
+                self.add_short(now, targets, plan);
+            }
+            return;
+        }
+        let patience = if self.has_seen_work { RECOVERY } else { STARTUP };
+        let has_time = now < self.next_long + patience && now + LEASE_SCALE < self.ends;
+        if !(targets.busy.is_empty() && has_time) {
+            self.add_long(now, targets, plan);
+        }
+    }
+
+    fn add_long(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+        let length = self.scale + self.stream.below(self.scale / 3);
+        // Whatever the fault has held back must arrive before the test checks its results.
+        let ends = (now + length).min(self.ends - (self.ends - now) / 50);
+        // Only after a pause does a process act on what it knew before. Only an outage exhausts the retries of a call.
+        let is_outage = ends - now >= RETRY_SCALE && self.stream.chance(2, 3);
+        let is_pause = !is_outage && self.stream.chance(5, 8);
+        let kinds = if is_outage { &OUTAGES[..] } else { &LONG };
+        let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.stream, kinds) };
+        let kind = self.permitted(kind);
+        let first = self.choose_host(kind, targets, 7);
+        let hosts = if self.is_confined(kind) {
+            hosts_from(first, 1, targets.hosts)
+        } else if kind == FaultKind::DiskFills {
+            // Clients do not notice one full disk.
+            hosts_from(first, targets.voters(), targets.voters())
+        } else if is_outage || (!is_pause && self.stream.chance(1, 4)) {
+            hosts_from(first, targets.voters() / 2 + 1, targets.voters())
+        } else {
+            hosts_from(first, 1, targets.hosts)
+        };
+        let first_id = to_u64(plan.faults.len()) + 1;
+        let mut is_added = false;
+        for host in hosts {
+            let fault = if kind == FaultKind::Partition {
+                Fault::Partition { island: vec![host] }
+            } else {
+                self.draw_fault(kind, host, targets)
+            };
+            is_added |= self.add(plan, now..ends, fault);
+        }
+        if !is_added {
+            return;
+        }
+        self.next_short =
+            if !is_outage && self.stream.chance(1, 2) { self.stream.between(now, ends) } else { ends };
+        self.plan_next_long(ends);
+        if !is_outage && !ends_process(kind) && self.stream.chance(1, 2) {
+            let idle = (1..=targets.hosts).filter(|host| !targets.busy.contains(host)).collect();
+            self.takeover =
+                Some(Takeover { ids: first_id..to_u64(plan.faults.len()) + 1, during: now..ends, idle });
+        }
+    }
+
+    fn plan_next_long(&mut self, previous_ends: u64) {
+        let next = previous_ends + self.stream.between(4000, 12_000);
+        self.next_long = if next + LEASE_SCALE < self.ends { next } else { self.ends };
+    }
+
+    fn add_short(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
+        self.next_short = now + self.stream.between(50, self.gap_max);
+        let others = source(targets).kinds(|kind| OTHERS.contains(&kind));
+        let kinds = if self.stream.chance(2, 3) { &OF_PROCESSES[..] } else { &others };
+        let kind = *pick(&mut self.stream, kinds);
+        let kind = self.permitted(kind);
+        let lengths = pick(&mut self.stream, &SHORT);
+        let ends = (now + self.stream.between(lengths.start, lengths.end)).min(self.ends);
+        let hits_several = !self.is_confined(kind) && self.stream.chance(1, 8);
+        let count = if hits_several { self.stream.between(1, targets.hosts + 1) } else { 1 };
+        for host in hosts_from(self.choose_host(kind, targets, 4), count, targets.hosts) {
+            let fault = self.draw_fault(kind, host, targets);
+            if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
+                self.add(plan, now..ends, fault);
+            }
+        }
+    }
+
+    /// Replaces a kind of fault that would end a process which this seed spares.
+    fn permitted(&self, kind: FaultKind) -> FaultKind {
+        match self.crashes {
+            Crashes::Nowhere if ends_process(kind) => FaultKind::Isolation,
+            Crashes::OneHost(_) if kind == FaultKind::RollingRestart => FaultKind::PowerLoss,
+            Crashes::Nowhere | Crashes::OneHost(_) | Crashes::Anywhere => kind,
+        }
+    }
+
+    /// Checks whether faults of this kind may hit only one host in this seed.
+    fn is_confined(&self, kind: FaultKind) -> bool {
+        ends_process(kind) && self.crashes != Crashes::Anywhere
+    }
+
+    /// Chooses the host of a fault. In so many of eight cases, it is a busy one.
+    fn choose_host(&mut self, kind: FaultKind, targets: &Targets, eighths: u64) -> u64 {
+        if let Crashes::OneHost(Some(host)) = self.crashes
+            && ends_process(kind)
+        {
+            return host;
+        }
+        let prefers_caller =
+            kind == FaultKind::Unreachable || (!ends_process(kind) && self.stream.chance(1, 2));
+        let host = if prefers_caller && !targets.callers.is_empty() {
+            *pick(&mut self.stream, &targets.callers)
+        } else if !targets.busy.is_empty() && self.stream.chance(eighths, 8) {
+            *pick(&mut self.stream, &targets.busy)
+        } else {
+            self.stream.between(1, targets.hosts + 1)
+        };
+        if self.is_confined(kind) {
+            self.crashes = Crashes::OneHost(Some(host));
+        }
+        host
+    }
+
+    fn draw_fault(&mut self, kind: FaultKind, host: u64, targets: &Targets) -> Fault {
+        if kind == FaultKind::RollingRestart {
+            Fault::RollingRestart
+        } else if kind == FaultKind::DiskFills && host > targets.nodes {
+            Fault::FullDisk { node: host }
+        } else {
+            source(targets).draw(&mut self.stream, kind, host)
+        }
+    }
+
+    /// Adds a fault unless it collides with another one. Returns whether it has.
+    fn add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
+        let window =
+            Window { id: to_u64(plan.faults.len()) + 1, begins: during.start, ends: during.end, fault };
+        let isolates_another =
+            |other: &Window| matches!(other.fault, Fault::Isolation { .. }) && other.fault != window.fault;
+        if self.recent.iter().any(|other| collide(other, &window) && !isolates_another(other)) {
+            return false;
+        }
+        self.recent.push(window.clone());
+        plan.faults.push(window);
+        true
+    }
+
+    /// Checks that a fault and the active ones name only a minority of the voters, or that it names none.
+    fn leaves_quorum(&self, now: u64, fault: &Fault, targets: &Targets) -> bool {
+        let voters = targets.voters();
+        let active = self.recent.iter().filter(|other| other.ends > now).map(|other| &other.fault);
+        let mut victims = Vec::from_iter(active.chain([fault]).flat_map(Fault::victims));
+        victims.retain(|host| *host <= voters);
+        victims.sort_unstable();
+        victims.dedup();
+        voters < 3 || fault.victims().iter().all(|host| *host > voters) || 2 * to_u64(victims.len()) < voters
+    }
+}
+
+impl Targets {
+    /// Returns the number of the first hosts, of which a majority must work. Without nodes, any host may belong to a quorum.
+    fn voters(&self) -> u64 {
+        if self.nodes > 0 { self.nodes } else { self.hosts }
+    }
+}
+
+/// Checks whether a fault ends a process, or makes most programs exit.
+fn ends_process(kind: FaultKind) -> bool {
+    use FaultKind::{
+        DiskFills, FailedSync, FullDisk, PowerLoss, ReorderedWrites, Restart, RollingRestart, TornWrites,
+    };
+    matches!(
+        kind,
+        Restart
+            | PowerLoss
+            | TornWrites
+            | ReorderedWrites
+            | RollingRestart
+            | FailedSync
+            | FullDisk
+            | DiskFills
+    )
+}
+
+/// Returns the source of the parameters of faults, which is that of the turmoil world.
+fn source(targets: &Targets) -> bursts::Plan {
+    bursts::Plan::new(WorldKind::Turmoil, targets.hosts, targets.hosts, 0)
+}
+
+/// Returns `count` hosts from `first` on, in a circle of the hosts 1 to `last`.
+fn hosts_from(first: u64, count: u64, last: u64) -> impl Iterator<Item = u64> {
+    (first - 1..first - 1 + count).map(move |place| place % last + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rivven_cluster::rng::Seed;
+
+    use super::*;
+
+    fn plan_of(seed: u64, targets: &Targets, period: Range<u64>) -> Plan {
+        let mut plan = Plan::empty(seed, targets.hosts);
+        let mut draw = Draw::new(Seed::new(seed).stream("faults", 0), &period);
+        plan.history = draw.history();
+        for now in period {
+            if draw.is_due(now) {
+                draw.add_due(now, targets, &mut plan);
+            }
+        }
+        plan
+    }
+
+    #[test]
+    fn drawn_plans_have_every_kind_stay_in_their_period_and_can_be_read_back() {
+        let mut kinds = BTreeSet::new();
+        for (seed, hosts) in (0..300).zip((1..=5).cycle()) {
+            let plan = plan_of(
+                seed,
+                &Targets { hosts, nodes: hosts, busy: Vec::new(), callers: Vec::new() },
+                7000..27_000,
+            );
+            assert!(plan.faults.iter().all(|window| window.begins >= 7000 && window.ends <= 27_000));
+            assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
+            kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
+        }
+        assert_eq!(kinds, OF_PROCESSES.into_iter().chain(OTHERS).collect());
+    }
+
+    #[test]
+    fn a_third_of_the_seeds_pause_the_busy_host_for_longer_than_a_lease() {
+        let targets = Targets { hosts: 9, nodes: 3, busy: vec![7], callers: Vec::new() };
+        let is_hit = |window: &Window| {
+            window.fault == Fault::Pause { node: 7 } && window.ends - window.begins >= 12_000
+        };
+        let hits = (0..300).filter(|seed| plan_of(*seed, &targets, 0..20_000).faults.iter().any(is_hit));
+        assert!(hits.count() >= 100);
+    }
+}

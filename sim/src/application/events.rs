@@ -1,0 +1,201 @@
+//! Passes the `tracing` events on the thread of a run to its journal, with their levels and their spans.
+
+use core::cell::RefCell;
+use core::fmt::{self, Write as _};
+use std::sync::LazyLock;
+
+use rivven_cluster::sorted_map::SortedMap;
+use tracing::dispatcher::{self, DefaultGuard, Dispatch};
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Metadata, Subscriber, span};
+use tracing_core::span::Current;
+
+use super::hooks::current_journal;
+use crate::kit::report::Lane;
+
+thread_local! {
+    static SPANS: RefCell<Spans> = RefCell::default();
+}
+
+/// Sends the `tracing` events of this thread to its journal, until the result is dropped.
+pub(super) fn collect_events() -> DefaultGuard {
+    // While there is only one dispatcher, `tracing` disables a call site for good if a thread without it gets there first. That
+    // thread may belong to any other test.
+    static DISPATCHERS: LazyLock<[Dispatch; 2]> =
+        LazyLock::new(|| [Dispatch::new(Collector), Dispatch::new(Collector)]);
+    dispatcher::set_default(&DISPATCHERS[0])
+}
+
+/// The source of a `tracing` event.
+#[derive(Eq, PartialEq)]
+enum Source {
+    Application,
+    /// A crate that the application has from a registry, such as an HTTP server.
+    Library,
+    Node,
+    /// A crate below the node.
+    Transport,
+}
+
+impl Source {
+    fn of(metadata: &Metadata<'_>) -> Source {
+        match metadata.module_path().unwrap_or(metadata.target()).split("::").next() {
+            Some("rivven_cluster") => Source::Node,
+            Some("rivven_sim" | "quinn" | "quinn_proto" | "quinn_udp" | "rustls" | "tokio") => {
+                Source::Transport
+            }
+            _ if metadata.file().is_some_and(|file| file.contains("/registry/src/")) => Source::Library,
+            Some(_) | None => Source::Application,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Spans {
+    created: u64,
+    open: SortedMap<u64, Span>,
+    /// The spans that the running code has entered, from the outermost one.
+    entered: Vec<u64>,
+}
+
+struct Span {
+    metadata: &'static Metadata<'static>,
+    /// The description of its ancestors, when it was created.
+    ancestors: String,
+    fields: String,
+    handles: usize,
+}
+
+impl Spans {
+    /// Describes a span and its ancestors. Without `id`, that is the current one if `is_contextual`.
+    fn describe(&self, id: Option<&span::Id>, is_contextual: bool) -> String {
+        let id = if is_contextual { self.entered.last().copied() } else { id.map(span::Id::into_u64) };
+        let Some(Span { metadata, ancestors, fields, .. }) = id.and_then(|id| self.open.get(&id)) else {
+            return String::new();
+        };
+        if fields.is_empty() {
+            format!("{ancestors}{}: ", metadata.name())
+        } else {
+            format!("{ancestors}{}{{{}}}: ", metadata.name(), fields.trim_start())
+        }
+    }
+}
+
+/// Uses the spans of this thread, unless it is ending.
+fn with_spans<T>(work: impl FnOnce(&mut Spans) -> T) -> Option<T> {
+    SPANS.try_with(|spans| work(&mut spans.borrow_mut())).ok()
+}
+
+/// A subscriber for the application from level DEBUG on, and for its libraries and the node from INFO on.
+struct Collector;
+
+impl Subscriber for Collector {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        match Source::of(metadata) {
+            Source::Application => *metadata.level() <= Level::DEBUG,
+            Source::Library => *metadata.level() <= Level::INFO,
+            Source::Node => metadata.is_event() && *metadata.level() <= Level::INFO,
+            Source::Transport => false,
+        }
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::DEBUG)
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let Some(journal) = current_journal() else { return };
+        let Some(actor) = journal.actor() else { return };
+        if journal.is_quiet() {
+            return;
+        }
+        let mut text = Text::default();
+        event.record(&mut text);
+        let text = format!("{}{}", text.message, text.fields);
+        let level = event.metadata().level();
+        if Source::of(event.metadata()) == Source::Node {
+            let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
+            return journal.node_event(lane, &format!("{level:<5} {}", text.trim_start()));
+        }
+        let spans = with_spans(|spans| spans.describe(event.parent(), event.is_contextual()));
+        journal.application_event(
+            actor,
+            &format!("{level:<5} {}", spans.unwrap_or_default()),
+            text.trim_start(),
+        );
+    }
+
+    fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
+        let mut text = Text::default();
+        span.record(&mut text);
+        let id = with_spans(|spans| {
+            let ancestors = spans.describe(span.parent(), span.is_contextual());
+            spans.created += 1;
+            spans.open.insert(
+                spans.created,
+                Span { metadata: span.metadata(), ancestors, fields: text.fields, handles: 1 },
+            );
+            spans.created
+        });
+        span::Id::from_u64(id.unwrap_or(u64::MAX))
+    }
+
+    fn record(&self, id: &span::Id, values: &span::Record<'_>) {
+        let mut text = Text::default();
+        values.record(&mut text);
+        with_spans(|spans| spans.open.get_mut(&id.into_u64()).map(|span| span.fields.push_str(&text.fields)));
+    }
+
+    fn record_follows_from(&self, _span: &span::Id, _follows: &span::Id) {}
+
+    fn enter(&self, id: &span::Id) {
+        with_spans(|spans| spans.entered.push(id.into_u64()));
+    }
+
+    fn exit(&self, id: &span::Id) {
+        with_spans(|spans| {
+            if let Some(place) = spans.entered.iter().rposition(|entered| *entered == id.into_u64()) {
+                spans.entered.remove(place);
+            }
+        });
+    }
+
+    fn current_span(&self) -> Current {
+        let current = with_spans(|spans| {
+            let id = *spans.entered.last()?;
+            Some(Current::new(span::Id::from_u64(id), spans.open.get(&id)?.metadata))
+        });
+        current.flatten().unwrap_or_else(Current::none)
+    }
+
+    fn clone_span(&self, id: &span::Id) -> span::Id {
+        with_spans(|spans| spans.open.get_mut(&id.into_u64()).map(|span| span.handles += 1));
+        id.clone()
+    }
+
+    fn try_close(&self, id: span::Id) -> bool {
+        let closed = with_spans(|spans| {
+            let span = spans.open.get_mut(&id.into_u64())?;
+            span.handles -= 1;
+            if span.handles == 0 { spans.open.remove(&id.into_u64()) } else { None }
+        });
+        closed.flatten().is_some()
+    }
+}
+
+#[derive(Default)]
+struct Text {
+    message: String,
+    fields: String,
+}
+
+impl Visit for Text {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        // A value that fails to format itself leaves the rest of the event.
+        let _ = match field.name() {
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.fields, " {name}={value:?}"),
+        };
+    }
+}

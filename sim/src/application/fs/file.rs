@@ -1,0 +1,294 @@
+//! The simulated [`File`], and the functions that read or write a whole one.
+
+use core::fmt;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
+use rivven_cluster::primitives::{lock, to_u64, to_usize};
+
+use super::volume::{Change, Metadata, Volume, error, name_of};
+use crate::cluster::storage::folder::SimFile;
+
+/// Maximum length of a file, which is kept in memory, in bytes.
+const LENGTH_MAX: u64 = 1 << 32;
+
+/// A simulated `std::fs::File`. It also implements `std::os::unix::fs::FileExt`.
+pub struct File(Arc<Handle>);
+
+struct Handle {
+    volume: Volume,
+    /// The name under which it was opened.
+    name: String,
+    /// `None` for a directory.
+    file: Option<Mutex<SimFile>>,
+    options: OpenOptions,
+    position: Mutex<u64>,
+}
+
+/// A simulated `std::fs::OpenOptions`.
+#[derive(Clone, Debug, Default)]
+pub struct OpenOptions {
+    read: bool,
+    write: bool,
+    append: bool,
+    truncate: bool,
+    create: bool,
+    create_new: bool,
+}
+
+/// Defines a method that sets each option.
+macro_rules! setters {
+    ($($name:ident: $doc:literal,)*) => {$(
+        #[doc = $doc]
+        pub fn $name(&mut self, $name: bool) -> &mut OpenOptions {
+            self.$name = $name;
+            self
+        }
+    )*};
+}
+
+impl OpenOptions {
+    /// Returns options that are all off.
+    #[must_use]
+    pub fn new() -> OpenOptions {
+        OpenOptions::default()
+    }
+
+    setters! {
+        read: "Permits reads.",
+        write: "Permits writes.",
+        append: "Permits writes, which all go to the end of the file.",
+        truncate: "Empties the file if it exists.",
+        create: "Creates the file unless it exists.",
+        create_new: "Creates the file, and fails if it exists.",
+    }
+
+    /// Opens a file, or a directory for its sync.
+    pub fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        self.open_named(name_of(path.as_ref())?)
+    }
+
+    fn open_named(&self, name: String) -> io::Result<File> {
+        let volume = Volume::current()?;
+        let creates = self.create || self.create_new;
+        let is_valid = if self.append {
+            !self.truncate || self.create_new
+        } else {
+            self.write || (self.read && !creates && !self.truncate)
+        };
+        if !is_valid {
+            return Err(io::Error::new(
+                ErrorKind::InvalidInput,
+                format!("{name}: {self:?} do not fit together"),
+            ));
+        }
+        let found = volume.find(&name)?;
+        let file = match &found {
+            Some(_) if self.create_new => return Err(error(ErrorKind::AlreadyExists, &name)),
+            Some(found) if found.is_file() => Some(volume.folder.open(&name)?),
+            Some(_) if self.is_writable() => return Err(error(ErrorKind::IsADirectory, &name)),
+            Some(_) => None,
+            None if creates => {
+                volume.check_parent(&name)?;
+                volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
+                    folder.create(&name).map(drop)
+                })?;
+                Some(volume.folder.open(&name)?)
+            }
+            None => return Err(error(ErrorKind::NotFound, &name)),
+        };
+        let file = file.map(|file| Mutex::new(file.outlasting_its_name()));
+        let file =
+            File(Arc::new(Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) }));
+        if self.truncate && found.is_some() {
+            file.set_len(0)?;
+        }
+        Ok(file)
+    }
+
+    fn is_writable(&self) -> bool {
+        self.write || self.append
+    }
+}
+
+impl File {
+    /// Opens a file for reading, or a directory for its sync.
+    pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
+        OpenOptions::new().read(true).open(path)
+    }
+
+    /// Opens a file for writing. It is created, or emptied if it exists.
+    pub fn create(path: impl AsRef<Path>) -> io::Result<File> {
+        OpenOptions::new().write(true).create(true).truncate(true).open(path)
+    }
+
+    /// Creates a file for reading and writing, and fails if it exists.
+    pub fn create_new(path: impl AsRef<Path>) -> io::Result<File> {
+        OpenOptions::new().read(true).write(true).create_new(true).open(path)
+    }
+
+    /// Returns options that are all off.
+    #[must_use]
+    pub fn options() -> OpenOptions {
+        OpenOptions::new()
+    }
+
+    /// Makes the content of a file durable, but not its name. For a directory, makes the names durable.
+    pub fn sync_all(&self) -> io::Result<()> {
+        let Handle { volume, name, file, .. } = &*self.0;
+        match file {
+            Some(file) => volume.change(Change::Update, &format!("syncs {name}"), |_| lock(file).sync()),
+            None => volume.change(Change::Update, &format!("syncs {name}/"), |folder| folder.sync()),
+        }
+    }
+
+    /// Does the same as [`sync_all`](Self::sync_all), because a simulated file has no timestamps.
+    pub fn sync_data(&self) -> io::Result<()> {
+        self.sync_all()
+    }
+
+    /// Truncates the file, or extends it with zeros.
+    pub fn set_len(&self, length: u64) -> io::Result<()> {
+        let file = self.writable(length)?;
+        let text = format!("sets the length of {} to {length}", self.0.name);
+        self.0.volume.change(Change::Replacement, &text, |_| lock(file).set_length(length))
+    }
+
+    /// Returns the kind and the length of the file.
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        Ok(Metadata { length: self.0.file.as_ref().map(|file| lock(file).length()).transpose()? })
+    }
+
+    /// Returns another handle with the same position.
+    pub fn try_clone(&self) -> io::Result<File> {
+        Ok(File(Arc::clone(&self.0)))
+    }
+
+    fn regular(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
+        let file = self.0.file.as_ref().ok_or_else(|| error(ErrorKind::IsADirectory, &self.0.name))?;
+        if !is_permitted {
+            return Err(io::Error::other(format!("{} is not open for {access}", self.0.name)));
+        }
+        Ok(file)
+    }
+
+    /// Returns the file for a change that extends it to `length` at most.
+    fn writable(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
+        if length > LENGTH_MAX {
+            return Err(error(ErrorKind::FileTooLarge, &self.0.name));
+        }
+        self.regular(self.0.options.is_writable(), "writing")
+    }
+}
+
+impl FileExt for File {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let file = lock(self.regular(self.0.options.read, "reading")?);
+        let length = buffer.len().min(to_usize(file.length()?.saturating_sub(offset)));
+        if length > 0 {
+            file.read(offset, &mut buffer[..length])?;
+        }
+        Ok(length)
+    }
+
+    /// As on Linux, a file that is open for appending ignores the offset.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        let offset = if self.0.options.append { self.metadata()?.len() } else { offset };
+        let file = self.writable(offset.saturating_add(to_u64(bytes.len())))?;
+        if !bytes.is_empty() {
+            let text = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.name);
+            self.0.volume.change(Change::Update, &text, |_| lock(file).write(offset, bytes))?;
+        }
+        Ok(bytes.len())
+    }
+}
+
+impl Read for &File {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut position = lock(&self.0.position);
+        let length = self.read_at(buffer, *position)?;
+        *position += to_u64(length);
+        Ok(length)
+    }
+}
+
+impl Write for &File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let offset = if self.0.options.append { self.metadata()?.len() } else { *lock(&self.0.position) };
+        let length = self.write_at(bytes, offset)?;
+        *lock(&self.0.position) = offset + to_u64(length);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for &File {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        let mut position = lock(&self.0.position);
+        let target = match target {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::End(distance) => self.metadata()?.len().checked_add_signed(distance),
+            SeekFrom::Current(distance) => position.checked_add_signed(distance),
+        };
+        *position = target.ok_or_else(|| error(ErrorKind::InvalidInput, &self.0.name))?;
+        Ok(*position)
+    }
+}
+
+impl Read for File {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&*self).read(buffer)
+    }
+}
+
+impl Write for File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&*self).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for File {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        (&*self).seek(target)
+    }
+}
+
+impl fmt::Debug for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("File").field("path", &self.0.name).finish_non_exhaustive()
+    }
+}
+
+/// Reads a whole file.
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Reads a whole file, which must be UTF-8.
+pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
+    io::read_to_string(File::open(path)?)
+}
+
+/// Creates or empties a file, and writes to it. That is neither atomic nor durable.
+pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    File::create(path)?.write_all(contents.as_ref())
+}
+
+/// Copies a file like [`write()`], and returns its length.
+pub fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
+    let bytes = read(from)?;
+    write(to, &bytes)?;
+    Ok(to_u64(bytes.len()))
+}

@@ -1,0 +1,199 @@
+//! [`Volume`]: a tree of directories in the flat [folder](SimFolder) of a host's disk, and the crashes that interrupt its changes.
+//!
+//! The name of a file in the folder is its absolute path. A directory is an empty file whose name ends with a slash.
+
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path};
+use std::sync::Arc;
+
+use rivven_cluster::driver::{FileBytes as _, Folder as _};
+use rivven_cluster::primitives::lock;
+
+use crate::application::context::Context;
+use crate::application::journal::lane_of;
+use crate::application::kernel::Kernel;
+use crate::cluster::storage::folder::SimFolder;
+
+/// The files of a host, as one of its processes sees them.
+#[derive(Clone)]
+pub(super) struct Volume {
+    context: Arc<Context>,
+    kernel: Arc<Kernel>,
+    pub(super) folder: SimFolder,
+}
+
+/// What a change does to a file.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Change {
+    /// It writes or syncs.
+    Update,
+    /// It creates, truncates, renames or removes.
+    Replacement,
+}
+
+/// The kind of a file.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct FileType {
+    is_dir: bool,
+}
+
+impl FileType {
+    /// Checks whether this is a directory.
+    #[must_use]
+    pub fn is_dir(&self) -> bool {
+        self.is_dir
+    }
+
+    /// Checks whether this is a regular file.
+    #[must_use]
+    pub fn is_file(&self) -> bool {
+        !self.is_dir
+    }
+}
+
+/// The kind and the length of a file.
+#[derive(Clone, Debug)]
+pub struct Metadata {
+    /// `None` for a directory.
+    pub(super) length: Option<u64>,
+}
+
+#[expect(clippy::len_without_is_empty, reason = "it has the methods of `std::fs::Metadata`")]
+impl Metadata {
+    /// Returns the length in bytes, which is 0 for a directory.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.length.unwrap_or(0)
+    }
+
+    /// Checks whether this is a directory.
+    #[must_use]
+    pub fn is_dir(&self) -> bool {
+        self.length.is_none()
+    }
+
+    /// Checks whether this is a regular file.
+    #[must_use]
+    pub fn is_file(&self) -> bool {
+        self.length.is_some()
+    }
+
+    /// Returns the kind of the file.
+    #[must_use]
+    pub fn file_type(&self) -> FileType {
+        FileType { is_dir: self.is_dir() }
+    }
+}
+
+impl Volume {
+    /// Returns the files of the host whose code is running.
+    pub(super) fn current() -> io::Result<Volume> {
+        let (context, kernel) = Context::current()?;
+        if kernel.id == 0 {
+            let text = "the test has no disk; use files in the program of a host";
+            return Err(io::Error::new(ErrorKind::Unsupported, text));
+        }
+        Ok(Volume { folder: kernel.device().files(), context, kernel })
+    }
+
+    /// Describes the file or directory with a [name](name_of), if there is one.
+    pub(super) fn find(&self, name: &str) -> io::Result<Option<Metadata>> {
+        if name.is_empty() || self.folder.has(&format!("{name}/")) {
+            return Ok(Some(Metadata { length: None }));
+        }
+        if !self.folder.has(name) {
+            return Ok(None);
+        }
+        Ok(Some(Metadata { length: Some(self.folder.open(name)?.length()?) }))
+    }
+
+    /// Describes a file or directory that must exist.
+    pub(super) fn metadata(&self, name: &str) -> io::Result<Metadata> {
+        self.find(name)?.ok_or_else(|| error(ErrorKind::NotFound, name))
+    }
+
+    pub(super) fn check_directory(&self, name: &str) -> io::Result<()> {
+        if self.metadata(name)?.is_dir() { Ok(()) } else { Err(error(ErrorKind::NotADirectory, name)) }
+    }
+
+    pub(super) fn check_parent(&self, name: &str) -> io::Result<()> {
+        self.check_directory(name.rsplit_once('/').map_or("", |(parent, _)| parent))
+    }
+
+    /// Returns the names in the folder of everything below a directory, in ascending order.
+    pub(super) fn descendants(&self, name: &str) -> io::Result<Vec<String>> {
+        self.check_directory(name)?;
+        let prefix = format!("{name}/");
+        let mut names = self.folder.list()?;
+        names.retain(|other| other.starts_with(&prefix) && *other != prefix);
+        Ok(names)
+    }
+
+    /// Makes one change, which `text` describes. If the process crashes during it, this does not return.
+    pub(super) fn change(
+        &self,
+        change: Change,
+        text: &str,
+        work: impl FnOnce(&SimFolder) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Volume { context, kernel, folder } = self;
+        let journal = &context.journal;
+        journal.stop_if_interrupted();
+        // A process that has crashed would not run this destructor. An error could make it panic while it unwinds.
+        if journal.actor().is_none() {
+            return Ok(());
+        }
+        // The order of destructors at an exit does not follow from the seed.
+        if journal.is_quiet() {
+            return work(folder);
+        }
+        kernel.note_activity(journal.now());
+        journal.count(|tally| tally.file_changes += 1);
+        let lane = lane_of(kernel.id);
+        if let Some(cut) = kernel.count_change(change == Change::Replacement) {
+            // The crash decides how much of this change is carried out.
+            kernel.settle();
+            drop(work(folder));
+            context.messages.release(kernel.id);
+            context.connections.end_process(kernel.id, cut);
+            context.site.wires.datagrams.mute();
+            journal.interrupt(lane, &format!("the crash interrupts this: {text}"));
+            journal.stop_if_interrupted();
+            return Ok(());
+        }
+        let result = work(folder);
+        match &result {
+            Ok(()) => journal.detail(lane, text),
+            Err(error) => {
+                lock(&context.site.node_faults).write_failed(kernel.id);
+                journal.detail(lane, &format!("{text}: {error}"));
+            }
+        }
+        result
+    }
+}
+
+/// Returns the absolute form of a path, without a slash at its end. That of the root is empty.
+pub(super) fn name_of(path: &Path) -> io::Result<String> {
+    if path.as_os_str().is_empty() {
+        return Err(io::Error::new(ErrorKind::NotFound, "the path is empty"));
+    }
+    let mut name = String::new();
+    for component in path.components() {
+        match component {
+            Component::Normal(part) => {
+                let text = format!("{} is not UTF-8, which a simulated path must be", path.display());
+                name.push('/');
+                name.push_str(part.to_str().ok_or_else(|| io::Error::new(ErrorKind::InvalidFilename, text))?);
+            }
+            Component::ParentDir => name.truncate(name.rfind('/').unwrap_or(0)),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
+        }
+    }
+    Ok(name)
+}
+
+/// Returns an error about the file with this name.
+pub(super) fn error(kind: ErrorKind, name: &str) -> io::Error {
+    io::Error::new(kind, format!("{}: {kind}", if name.is_empty() { "/" } else { name }))
+}

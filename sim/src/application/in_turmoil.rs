@@ -1,0 +1,217 @@
+//! [`TurmoilCluster`]: production nodes on the hosts of a turmoil simulation that the test has built itself.
+
+use core::fmt;
+use core::time::Duration;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::{Caller, Config};
+use rivven_cluster::primitives::to_u64;
+use rivven_cluster::quic::{
+    BoxFuture, BoxedMachine, EndpointError, Environment, LaunchError, NodeBuilder, Parts, RaftNodeError,
+    Resolver,
+};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::{Client, ClientConfig, RaftNode, StateMachine};
+
+use super::settings::{Configure, initial_config, ip_address, shape_of};
+use crate::cluster::checkers::Checkers;
+use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
+use crate::cluster::world::hosts::hardware::Hardware;
+use crate::cluster::world::hosts::site::{PORT, Site};
+use crate::cluster::world::identities::credentials;
+use crate::kit::faults::Cut;
+use crate::kit::quic::Network;
+use crate::kit::quic::clock::SimWall;
+use crate::kit::quic::entropy::provider;
+use crate::kit::trace::Trace;
+
+/// The nodes of one cluster in an existing [turmoil] test.
+///
+/// They are production nodes, with QUIC, TLS and the segment log. turmoil's partitions, holds and latencies apply to their
+/// datagrams. Each disk outlives `crash` and `bounce`, which count as a power loss. Unlike a [`Simulation`](super::Simulation),
+/// this draws no faults and checks no invariants.
+///
+/// Clones refer to the same cluster. Create one for each simulation, and run only one simulation at a time on a thread.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::KeyValue;
+/// use rivven_sim::application::TurmoilCluster;
+///
+/// # fn main() -> turmoil::Result {
+/// let mut sim = turmoil::Builder::new().rng_seed(7).build();
+/// let cluster = TurmoilCluster::new(7, ["a", "b", "c"]);
+/// for name in ["a", "b", "c"] {
+///     let cluster = cluster.clone();
+///     sim.host(name, move || {
+///         let cluster = cluster.clone();
+///         async move {
+///             let node = cluster.node(name, KeyValue::default()).await?;
+///             Ok(node.stopped().await?)
+///         }
+///     });
+/// }
+/// sim.client("user", async move {
+///     cluster.client("user")?.put("color", "blue").await?;
+///     Ok(())
+/// });
+/// sim.run()
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct TurmoilCluster {
+    shared: Arc<Shared>,
+    configure: Vec<Configure>,
+}
+
+struct Shared {
+    network: Network,
+    /// Provides the latencies of the disks.
+    site: Site,
+    members: Vec<Member>,
+    /// Number of sockets so far. Each has its own random numbers.
+    sockets: AtomicU64,
+}
+
+struct Member {
+    address: PeerName,
+    hardware: Hardware,
+}
+
+impl TurmoilCluster {
+    /// Creates a cluster of the turmoil hosts with these names. Their nodes have the IDs from 1 on, and listen on UDP port 9093.
+    ///
+    /// # Panics
+    ///
+    /// If there is no name or more than 60, or if one is not a host name.
+    #[must_use]
+    #[track_caller]
+    pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> TurmoilCluster {
+        let names = Vec::from_iter(hosts.into_iter().map(Into::into));
+        assert!(!names.is_empty(), "a cluster needs a host");
+        let root = Seed::new(seed);
+        let shape = shape_of(to_u64(names.len()));
+        let mut members = Vec::new();
+        for name in &names {
+            match format!("{name}:{PORT}").parse() {
+                Ok(address) => members.push(Member { address, hardware: Hardware::new(shape.store) }),
+                Err(error) => panic!("{name:?} cannot name a host: {error}"),
+            }
+        }
+        let checkers = Checkers::of_unknown_workload(&shape);
+        let site = Site::new(root, shape, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
+        let shared = Shared { network: Network::new(seed, names), site, members, sockets: AtomicU64::new(0) };
+        TurmoilCluster { shared: Arc::new(shared), configure: Vec::new() }
+    }
+
+    /// Changes the configuration of the nodes that this value and its later clones start, like
+    /// [`Simulation::configure`](super::Simulation::configure).
+    #[must_use]
+    pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> TurmoilCluster {
+        self.configure.push(Arc::new(configure));
+        self
+    }
+
+    /// Starts the node of a host. Call it from the software of that host, where `main` would call `RaftNode::from_file`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, if the node was removed from the cluster, or if it still runs.
+    ///
+    /// # Panics
+    ///
+    /// If the cluster has no such host, or outside of a simulation.
+    pub async fn node<S>(&self, host: &str, state_machine: S) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        self.start_node(host, BoxedMachine::new(state_machine))
+    }
+
+    /// Opens a client with a timeout of 10 s. Call it from the turmoil host or client named `host`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host has no free port.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a simulation.
+    pub fn client(&self, host: &str) -> Result<Client, EndpointError> {
+        let config = ClientConfig { addresses: self.shared.addresses(), timeout: Duration::from_secs(10) };
+        Client::open(&self.shared.environment(host, 0)?, &credentials(Caller::Client, 0), config)
+    }
+
+    fn start_node(&self, host: &str, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
+        let Shared { site, members, .. } = &*self.shared;
+        let found = (1..).zip(members).find(|(_, member)| member.address.host().eq_ignore_ascii_case(host));
+        let Some((id, Member { hardware, .. })) = found else { panic!("{host:?} is not a host of {self:?}") };
+        let mut config = initial_config(site.seed, id, &self.shared.addresses());
+        for configure in &self.configure {
+            configure(&mut config);
+        }
+        // The port is taken while an earlier node uses the disk.
+        let seams = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
+        let seed = seams.entropy;
+        hardware.cut(Cut::Lost, seed.stream("power loss", 0));
+        let durable = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
+        let storage = site.disk(id, hardware, &config, seed);
+        let parts = Parts { seams, gossip: None, storage, durable, clock: hardware.clock.clone() };
+        let bind = SocketAddr::new(turmoil::lookup(host), PORT);
+        let own = credentials(Caller::Node(config.id), 0);
+        let builder = NodeBuilder::new(config, bind, PathBuf::new(), own);
+        let shared = Arc::clone(&self.shared);
+        let host = host.to_owned();
+        let sockets = move |bind: SocketAddr| shared.environment(&host, bind.port());
+        let operator = credentials(Caller::Operator, 0);
+        RaftNode::start_simulated(
+            builder,
+            with_boxed_disk(parts),
+            sockets,
+            operator,
+            tokio::spawn,
+            state_machine,
+            (),
+        )
+    }
+}
+
+impl Shared {
+    fn addresses(&self) -> Vec<PeerName> {
+        self.members.iter().map(|member| member.address.clone()).collect()
+    }
+
+    fn environment(&self, host: &str, port: u16) -> io::Result<Environment> {
+        Ok(Environment {
+            socket: self.network.socket(host, port)?,
+            runtime: Arc::new(quinn::TokioRuntime),
+            resolver: Arc::new(TurmoilNames),
+            crypto: provider(),
+            wall: Arc::new(SimWall),
+            entropy: self.site.seed.child("socket", self.sockets.fetch_add(1, Ordering::Relaxed)),
+        })
+    }
+}
+
+impl fmt::Debug for TurmoilCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hosts = Vec::from_iter(self.shared.members.iter().map(|member| member.address.host()));
+        f.debug_struct("TurmoilCluster").field("hosts", &hosts).finish_non_exhaustive()
+    }
+}
+
+/// Resolves names with turmoil's DNS.
+struct TurmoilNames;
+
+impl Resolver for TurmoilNames {
+    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+        let address = SocketAddr::new(turmoil::lookup(name.host()), name.port());
+        Box::pin(core::future::ready(Ok(vec![address])))
+    }
+}

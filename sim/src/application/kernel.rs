@@ -1,0 +1,119 @@
+//! [`Kernel`]: the part of a host that its supervisor shares with its sockets and files.
+
+use core::time::Duration;
+use std::sync::Mutex;
+
+use rivven_cluster::primitives::lock;
+use rivven_cluster::rng::Stream;
+
+use crate::cluster::storage::block_device::Device;
+use crate::cluster::world::hosts::hardware::Hardware;
+use crate::cluster::world::hosts::site::Site;
+use crate::kit::faults::Cut;
+
+/// Time in milliseconds for which a host counts as busy after it has sent or stored something.
+const BUSY_TIME: u64 = 2000;
+
+pub(super) struct Kernel {
+    pub(super) id: u64,
+    pub(super) name: String,
+    pub(super) hardware: Hardware,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Time at which its program has last sent or stored something, in milliseconds.
+    active_at: Option<u64>,
+    /// Time at which it has last called a resource.
+    called_at: Option<u64>,
+    /// The disk of the program, once that has used it.
+    device: Option<Device>,
+    has_changed_files: bool,
+    trigger: Option<Trigger>,
+    latency: Stream,
+}
+
+/// A crash that waits for a change of a file.
+#[derive(Clone, Copy)]
+pub(super) struct Trigger {
+    pub(super) cut: Cut,
+    /// Whether it begins to count when a file is created, truncated, renamed or removed. Appends would hide these rare changes.
+    pub(super) awaits_replacement: bool,
+    /// Number of changes that pass first.
+    pub(super) skipped: u64,
+}
+
+impl Kernel {
+    pub(super) fn new(id: u64, name: String, site: &Site) -> Kernel {
+        let state = State {
+            active_at: None,
+            called_at: None,
+            device: None,
+            has_changed_files: false,
+            trigger: None,
+            latency: site.seed.stream("file latency", id),
+        };
+        Kernel { id, name, hardware: Hardware::new(site.shape.store), state: Mutex::new(state) }
+    }
+
+    /// Records that the program sends or stores something.
+    pub(super) fn note_activity(&self, now: u64) {
+        lock(&self.state).active_at = Some(now);
+    }
+
+    pub(super) fn note_call(&self, now: u64) {
+        self.note_activity(now);
+        lock(&self.state).called_at = Some(now);
+    }
+
+    pub(super) fn has_just_called(&self, now: u64) -> bool {
+        lock(&self.state).called_at.is_some_and(|at| now < at + BUSY_TIME)
+    }
+
+    pub(super) fn is_busy(&self, now: u64) -> bool {
+        lock(&self.state).active_at.is_some_and(|at| now < at + BUSY_TIME)
+    }
+
+    /// Attaches the current process to the disk of the program.
+    pub(super) fn device(&self) -> Device {
+        lock(&self.state).device.get_or_insert_with(|| self.hardware.database_device()).attach()
+    }
+
+    /// Completes all operations on that disk, so that a crash no longer interrupts them. It can still lose unsynced data.
+    pub(super) fn settle(&self) {
+        if let Some(device) = &lock(&self.state).device {
+            device.settle();
+        }
+    }
+
+    /// Returns the time that an asynchronous operation on a file takes.
+    pub(super) fn draw_latency(&self, site: &Site, is_sync: bool) -> Duration {
+        let slow = if is_sync { lock(&site.node_faults).slow(self.id) } else { None };
+        let most = slow.unwrap_or(if is_sync { 4 } else { 1 });
+        Duration::from_millis(lock(&self.state).latency.between(1, most + 1))
+    }
+
+    pub(super) fn has_changed_files(&self) -> bool {
+        lock(&self.state).has_changed_files
+    }
+
+    pub(super) fn set_trigger(&self, trigger: Option<Trigger>) {
+        lock(&self.state).trigger = trigger;
+    }
+
+    /// Counts a change of a file. Returns how the process ends, if it crashes during this change.
+    pub(super) fn count_change(&self, is_replacement: bool) -> Option<Cut> {
+        let mut state = lock(&self.state);
+        state.has_changed_files = true;
+        let trigger = state.trigger.as_mut()?;
+        trigger.awaits_replacement &= !is_replacement;
+        if trigger.awaits_replacement {
+            return None;
+        }
+        if trigger.skipped > 0 {
+            trigger.skipped -= 1;
+            return None;
+        }
+        state.trigger.take().map(|trigger| trigger.cut)
+    }
+}

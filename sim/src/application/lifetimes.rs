@@ -1,0 +1,74 @@
+//! Tells a program that never starts from one that has run, by how its processes have ended.
+//!
+//! The simulator cannot know when a program is up. One that cannot start returns an error after about the same time in each
+//! process, with or without a fault. One that has started has a process that lasts longer, or that succeeds.
+
+/// Time in milliseconds within which a single error counts as one of the start.
+const START: u64 = 1000;
+/// Difference in milliseconds between two starts that fail in the same way. The first one may also wait for its cluster.
+const VARIATION: u64 = 5000;
+
+/// The ages at which the processes of one host have ended, in milliseconds.
+#[derive(Default)]
+pub(super) struct Lifetimes {
+    errors: u64,
+    /// The least and the greatest age at an error.
+    shortest: u64,
+    longest: u64,
+    has_error_without_fault: bool,
+    has_success: bool,
+    longest_killed: u64,
+}
+
+impl Lifetimes {
+    pub(super) fn add_success(&mut self) {
+        self.has_success = true;
+    }
+
+    pub(super) fn add_kill(&mut self, age: u64) {
+        self.longest_killed = self.longest_killed.max(age);
+    }
+
+    pub(super) fn add_error(&mut self, age: u64, has_met_fault: bool) {
+        self.shortest = if self.errors == 0 { age } else { self.shortest.min(age) };
+        self.longest = self.longest.max(age);
+        self.errors += 1;
+        self.has_error_without_fault |= !has_met_fault;
+    }
+
+    /// Checks whether the program has failed at each start. `age` is that of the running process.
+    pub(super) fn has_never_started(&self, age: u64) -> bool {
+        let limit = if self.errors == 1 { START } else { 2 * self.shortest + VARIATION };
+        let has_run =
+            self.has_success || self.longest >= limit || self.longest_killed.max(age) > self.longest;
+        self.has_error_without_fault && !has_run
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after_errors(ages: &[u64], has_met_fault: bool) -> Lifetimes {
+        let mut lifetimes = Lifetimes::default();
+        for age in ages {
+            lifetimes.add_error(*age, has_met_fault);
+        }
+        lifetimes
+    }
+
+    #[test]
+    fn program_that_fails_alike_each_time_has_never_started() {
+        assert!(after_errors(&[1], false).has_never_started(0));
+        assert!(after_errors(&[900, 20, 20], false).has_never_started(10));
+        assert!(after_errors(&[10_000, 10_004], false).has_never_started(9000));
+    }
+
+    #[test]
+    fn longer_process_or_a_fault_shows_that_it_may_have() {
+        assert!(!after_errors(&[3], false).has_never_started(50));
+        assert!(!after_errors(&[3000], false).has_never_started(0));
+        assert!(!after_errors(&[2, 30_000, 2], false).has_never_started(0));
+        assert!(!after_errors(&[2, 2], true).has_never_started(0));
+    }
+}

@@ -1,0 +1,105 @@
+//! The text log of a run.
+
+use core::fmt::Write as _;
+use std::collections::VecDeque;
+
+use crate::kit::report::Lane;
+
+/// Number of lines that a log keeps. Older ones are dropped.
+const LINES_MAX: usize = 200_000;
+/// Number of events that a failure prints, and the characters of each.
+const LAST_EVENTS: usize = 12;
+const LAST_EVENT_LENGTH: usize = 200;
+/// Number of consecutive calls of one resource among them. More would hide the events that explain them.
+const CALLS_IN_A_ROW: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Log {
+    lines: VecDeque<Line>,
+    dropped: usize,
+}
+
+pub(super) struct Line {
+    /// Time in milliseconds.
+    pub(super) at: u64,
+    pub(super) lane: Lane,
+    pub(super) text: String,
+    /// Whether it is too frequent or too remote from the application to be one of the last events.
+    pub(super) is_detail: bool,
+}
+
+impl Log {
+    /// Adds a line, and returns its number.
+    pub(super) fn push(&mut self, line: Line) -> usize {
+        if self.lines.len() == LINES_MAX {
+            self.lines.pop_front();
+            self.dropped += 1;
+        }
+        self.lines.push_back(line);
+        self.dropped + self.lines.len() - 1
+    }
+
+    /// Appends text to the line with this number.
+    pub(super) fn extend_line(&mut self, number: usize, text: &str) {
+        if let Some(line) = number.checked_sub(self.dropped).and_then(|place| self.lines.get_mut(place)) {
+            line.text.push_str(text);
+        }
+    }
+
+    /// Returns the latest events of the application and of the faults. `label` names a lane.
+    pub(super) fn last_events(&self, label: impl Fn(Lane) -> String) -> Vec<String> {
+        let mut events = Vec::new();
+        let mut lane = Lane::World;
+        let mut in_a_row = 0;
+        for line in self.lines.iter().rev().filter(|line| !line.is_detail) {
+            in_a_row = if line.lane == lane && matches!(lane, Lane::Resource(_)) { in_a_row + 1 } else { 1 };
+            lane = line.lane;
+            if in_a_row <= CALLS_IN_A_ROW {
+                events.push(line.format(&label, LAST_EVENT_LENGTH));
+            } else if in_a_row == CALLS_IN_A_ROW + 1 {
+                events.push("  ...".to_owned());
+            }
+            if events.len() == LAST_EVENTS {
+                break;
+            }
+        }
+        events.reverse();
+        events
+    }
+
+    /// Returns all lines. `label` names a lane.
+    pub(super) fn to_text(&self, label: impl Fn(Lane) -> String) -> String {
+        let mut text = String::new();
+        if self.dropped > 0 {
+            let _ = writeln!(text, "{} earlier lines are left out", self.dropped);
+        }
+        for line in &self.lines {
+            let _ = writeln!(text, "{}", line.format(&label, usize::MAX));
+        }
+        text
+    }
+}
+
+impl Line {
+    /// Escapes control characters, so that a text of the application stays one line and cannot steer a terminal.
+    fn format(&self, label: impl Fn(Lane) -> String, length_max: usize) -> String {
+        let mut text = format!("{:>10}  {:<9} ", seconds(self.at), label(self.lane));
+        let mut letters = self.text.chars();
+        for letter in letters.by_ref().take(length_max) {
+            if letter.is_control() {
+                text.extend(letter.escape_default());
+            } else {
+                text.push(letter);
+            }
+        }
+        if letters.next().is_some() {
+            text.push('…');
+        }
+        text
+    }
+}
+
+/// Formats milliseconds as seconds.
+pub(super) fn seconds(millis: u64) -> String {
+    format!("{}.{:03} s", millis / 1000, millis % 1000)
+}

@@ -1,0 +1,274 @@
+//! Carries the calls of resources and the segments of TCP over the simulated network.
+//!
+//! A message that the network drops is sent again for a while, even after its sender has given up or has crashed. So it arrives
+//! at most once, but possibly much later, and after messages that were sent later. Times are in milliseconds.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::primitives::lock;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::sorted_map::SortedMap;
+
+use super::journal::{Cause, Journal, host_of};
+use super::log::seconds;
+use crate::cluster::world::hosts::site::Site;
+use crate::kit::faults::{Fate, Host};
+use crate::kit::report::Lane;
+use crate::kit::report::in_words::MessageId;
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::event_queue::Queue;
+use crate::kit::runtime::panics::caught;
+
+/// Interval between two attempts to send a message. It is TCP's shortest retransmission timeout on Linux.
+const RETRANSMISSION: u64 = 200;
+/// Longest interval, if the sender backs off.
+const RETRANSMISSION_MAX: u64 = 3200;
+/// Longest time for which the call of a resource is sent again.
+const CALL_PERSISTENCE_MAX: u64 = 30_000;
+/// Length of a message in bytes, for the faults that depend on it.
+const LENGTH: usize = 100;
+
+/// The messages in flight in one run.
+#[derive(Clone)]
+pub(super) struct Messages {
+    site: Site,
+    journal: Arc<Journal>,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    queue: Queue<Message>,
+    sent: u64,
+    /// For each host, the number of the last message before the end of its latest process.
+    ended: SortedMap<u64, u64>,
+    /// For each host, the number of the last message that has certainly left its process.
+    released: SortedMap<u64, u64>,
+    backs_off: bool,
+    random: Stream,
+}
+
+/// The route of a message, and its description.
+pub(super) struct Envelope {
+    pub(super) from: Lane,
+    pub(super) to: Lane,
+    /// Whether a process sends it, and not its operating system. Only then can a pause hold it back.
+    pub(super) is_from_process: bool,
+    /// Time for which it is sent again.
+    pub(super) persistence: u64,
+    pub(super) text: String,
+}
+
+/// The content of a message.
+pub(super) trait Payload: Send {
+    fn arrive(self: Box<Self>);
+
+    /// Checks whether the sender has stopped sending it again.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
+
+    /// Called if it has expired, or if its process has ended before it left.
+    fn fail(self: Box<Self>) {}
+}
+
+impl<F: FnOnce() + Send> Payload for F {
+    fn arrive(self: Box<Self>) {
+        self();
+    }
+}
+
+/// The condition of a host, as far as it affects messages.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Condition {
+    Normal,
+    /// A pause has begun, or waits for a message that it can hold back.
+    Paused,
+    /// It has no power, so it receives nothing.
+    Off,
+}
+
+struct Message {
+    id: MessageId,
+    stage: Stage,
+    /// Time until the next attempt, if the network drops it.
+    interval: u64,
+    /// Time after which it is not sent again.
+    expires: u64,
+    /// Describes its arrival.
+    text: String,
+    payload: Box<dyn Payload>,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    /// Its process has yet to pass it to the operating system.
+    InProcess,
+    /// The operating system sends it when it is due.
+    Queued,
+    /// The network has dropped it, and it is sent again when it is due.
+    Dropped,
+    /// It arrives when it is due.
+    OnItsWay,
+}
+
+impl Messages {
+    pub(super) fn new(site: Site, journal: Arc<Journal>) -> Messages {
+        let state = State {
+            queue: Queue::default(),
+            sent: 0,
+            ended: SortedMap::new(),
+            released: SortedMap::new(),
+            backs_off: false,
+            random: site.seed.stream("calls", 0),
+        };
+        Messages { site, journal, state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Sends the call of a resource, or its answer.
+    pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
+        let persistence = lock(&self.state).random.below(CALL_PERSISTENCE_MAX);
+        self.send(Envelope { from, to, is_from_process: true, persistence, text }, payload);
+    }
+
+    pub(super) fn send(&self, envelope: Envelope, payload: Box<dyn Payload>) {
+        let Envelope { from, to, is_from_process, persistence, text } = envelope;
+        let now = self.journal.now();
+        let mut state = lock(&self.state);
+        state.sent += 1;
+        let id = MessageId { number: state.sent, from, to };
+        self.journal.hash(from, &text);
+        let arrival = format!("{text}, sent at {}", seconds(now));
+        self.journal.draw(|picture, at| picture.sends(at, id, text));
+        let stage = if is_from_process { Stage::InProcess } else { Stage::Queued };
+        state.queue.push(
+            now,
+            Message {
+                id,
+                stage,
+                interval: RETRANSMISSION,
+                expires: now + persistence,
+                text: arrival,
+                payload,
+            },
+        );
+    }
+
+    /// Sends and delivers the messages that are due, until the run fails.
+    ///
+    /// Returns the paused hosts that hold a message back.
+    pub(super) fn advance(&self, now: u64, condition: impl Fn(u64) -> Condition) -> BTreeSet<u64> {
+        let mut held = BTreeSet::new();
+        while !self.journal.has_failed()
+            && let Some(message) = self.pop_due(now)
+        {
+            let sender = host_of(message.id.from);
+            match message.stage {
+                Stage::InProcess if self.is_released(sender, message.id.number) => {
+                    self.transmit(now, message)
+                }
+                Stage::InProcess if self.has_ended(sender, message.id.number) => self.give_up(message),
+                Stage::InProcess if condition(sender) == Condition::Paused => {
+                    held.insert(sender);
+                    self.schedule(now + 1, Message { expires: message.expires + 1, ..message });
+                }
+                Stage::Dropped if message.payload.is_abandoned() => {}
+                Stage::InProcess | Stage::Queued | Stage::Dropped => self.transmit(now, message),
+                Stage::OnItsWay if condition(host_of(message.id.to)) == Condition::Off => {
+                    self.retransmit(now, message);
+                }
+                Stage::OnItsWay => self.deliver(message),
+            }
+        }
+        held
+    }
+
+    /// Sets whether half of the senders double their interval after each loss, as TCP does.
+    ///
+    /// A retry then often overtakes its first attempt. But a script could not tell when a message arrives after its fault.
+    pub(super) fn set_backoff(&self, backs_off: bool) {
+        lock(&self.state).backs_off = backs_off;
+    }
+
+    /// Passes all messages of a process to the operating system, because the process has got past the code that sends them.
+    pub(super) fn release(&self, host: u64) {
+        let mut state = lock(&self.state);
+        let last = state.sent;
+        state.released.insert(host, last);
+    }
+
+    /// Discards the messages that have not left a process, which has ended.
+    pub(super) fn discard_unsent(&self, host: u64) {
+        let mut state = lock(&self.state);
+        let last = state.sent;
+        state.ended.insert(host, last);
+    }
+
+    /// Drops all messages, which refer to this network.
+    pub(super) fn clear(&self) {
+        let messages = core::mem::take(&mut lock(&self.state).queue);
+        drop(messages);
+    }
+
+    fn is_released(&self, host: u64, message: u64) -> bool {
+        lock(&self.state).released.get(&host).is_some_and(|last| message <= *last)
+    }
+
+    fn has_ended(&self, host: u64, message: u64) -> bool {
+        lock(&self.state).ended.get(&host).is_some_and(|last| message <= *last)
+    }
+
+    fn pop_due(&self, now: u64) -> Option<Message> {
+        let queue = &mut lock(&self.state).queue;
+        queue.next_at().filter(|at| *at <= now)?;
+        queue.pop().map(|(_, message)| message)
+    }
+
+    fn schedule(&self, due: u64, message: Message) {
+        lock(&self.state).queue.push(due, message);
+    }
+
+    fn transmit(&self, now: u64, message: Message) {
+        // No fault reaches the loopback interface.
+        if message.id.from == message.id.to {
+            return self.schedule(now, Message { stage: Stage::OnItsWay, ..message });
+        }
+        let from = Host(host_of(message.id.from));
+        let to = Host(host_of(message.id.to));
+        let effects = Arc::clone(&lock(&self.site.node_faults).effects);
+        let fate =
+            lock(&self.site.network_faults).fate(from, to, LENGTH, now * MILLISECOND, &mut lock(&effects));
+        match fate {
+            Fate::Delivered { delay, .. } => {
+                self.schedule(now + delay.div_ceil(1000), Message { stage: Stage::OnItsWay, ..message });
+            }
+            Fate::Dropped(_) => self.retransmit(now, message),
+        }
+    }
+
+    fn retransmit(&self, now: u64, message: Message) {
+        if now < message.expires {
+            let backs_off = lock(&self.state).backs_off && message.id.number.is_multiple_of(2);
+            let interval =
+                if backs_off { RETRANSMISSION_MAX.min(2 * message.interval) } else { RETRANSMISSION };
+            self.schedule(now + message.interval, Message { stage: Stage::Dropped, interval, ..message });
+        } else {
+            self.give_up(message);
+        }
+    }
+
+    fn give_up(&self, message: Message) {
+        self.journal.unobserved(message.id.from, || message.payload.fail());
+    }
+
+    fn deliver(&self, Message { id, text, payload, .. }: Message) {
+        self.journal.step(id.to, || {
+            self.journal.draw(|picture, at| picture.arrives(at, id, text));
+            if let Err(text) = caught(|| payload.arrive()) {
+                // The panic hook has reported this already, unless it was `resume_unwind`.
+                let culprit = self.journal.name_of(id.to);
+                self.journal.fail(Cause::Panic(String::new()), format!("{culprit} panicked:\n{text}"));
+            }
+        });
+    }
+}

@@ -1,0 +1,100 @@
+//! Resolves the addresses of simulated sockets.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
+
+use self::sealed::Resolve;
+use crate::application::context::Context;
+
+/// A socket address, or the name of a simulated host with a port. It is implemented for the same types as tokio's trait.
+pub trait ToSocketAddrs: Resolve {}
+
+impl<T: Resolve + ?Sized> ToSocketAddrs for T {}
+
+mod sealed {
+    pub trait Resolve {
+        fn resolve(&self) -> std::io::Result<std::net::SocketAddr>;
+    }
+}
+
+/// Resolves the name of a simulated host, with a port.
+///
+/// # Errors
+///
+/// Fails if there is no such host, or no port.
+pub async fn lookup_host<A: ToSocketAddrs>(address: A) -> io::Result<impl Iterator<Item = SocketAddr>> {
+    address.resolve().map(core::iter::once)
+}
+
+pub(super) fn resolve(address: &impl ToSocketAddrs) -> io::Result<SocketAddr> {
+    address.resolve()
+}
+
+/// Checks that a host can bind a socket to an address.
+pub(super) fn check_local(context: &Context, host: u64, address: SocketAddr) -> io::Result<()> {
+    if context.host_at(host, address.ip()) == Some(host) {
+        return Ok(());
+    }
+    let text = format!("{} is not an address of this host; bind to 0.0.0.0", address.ip());
+    Err(io::Error::new(ErrorKind::AddrNotAvailable, text))
+}
+
+impl Resolve for str {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        let parts = self.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let invalid =
+            || io::Error::new(ErrorKind::InvalidInput, format!("{self:?} is not of the form host:port"));
+        parts.ok_or_else(invalid)?.resolve()
+    }
+}
+
+impl Resolve for String {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        self.as_str().resolve()
+    }
+}
+
+impl Resolve for (&str, u16) {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        let (context, _) = Context::current()?;
+        Ok(SocketAddr::new(context.resolve(self.0)?, self.1))
+    }
+}
+
+impl Resolve for (String, u16) {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        (self.0.as_str(), self.1).resolve()
+    }
+}
+
+/// No simulated host has two addresses, so the first one counts.
+impl Resolve for [SocketAddr] {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        self.first().copied().ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "there is no address"))
+    }
+}
+
+impl<T: Resolve + ?Sized> Resolve for &T {
+    fn resolve(&self) -> io::Result<SocketAddr> {
+        T::resolve(self)
+    }
+}
+
+macro_rules! resolve_by_conversion {
+    ($($type:ty),*) => {$(
+        impl Resolve for $type {
+            fn resolve(&self) -> io::Result<SocketAddr> {
+                Ok(SocketAddr::from(*self))
+            }
+        }
+    )*};
+}
+
+resolve_by_conversion!(
+    SocketAddr,
+    SocketAddrV4,
+    SocketAddrV6,
+    (IpAddr, u16),
+    (Ipv4Addr, u16),
+    (Ipv6Addr, u16)
+);

@@ -1,0 +1,212 @@
+//! The simulated [`TcpListener`] and [`TcpStream`].
+
+use core::fmt;
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::task::{self, Poll};
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::address::{ToSocketAddrs, check_local, resolve};
+use crate::application::connections::{Endpoint, SocketId};
+use crate::application::context::Context;
+
+/// A simulated `tokio::net::TcpListener`.
+pub struct TcpListener {
+    context: Arc<Context>,
+    id: SocketId,
+    address: SocketAddr,
+}
+
+impl TcpListener {
+    /// Listens on an address of the caller's host. Port 0 selects a free port.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address belongs to another host, or if the port is in use.
+    pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<TcpListener> {
+        let address = resolve(&address)?;
+        let (context, kernel) = Context::current()?;
+        check_local(&context, kernel.id, address)?;
+        let (id, address) = context.connections.listen(kernel.id, address)?;
+        Ok(TcpListener { context, id, address })
+    }
+
+    /// Waits for a connection, and returns it with the address of the peer.
+    ///
+    /// # Errors
+    ///
+    /// Fails only if the process that opened the listener has ended.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    /// Polls for a connection, like [`accept`](Self::accept).
+    pub fn poll_accept(&self, cx: &mut task::Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        self.context.journal.stop_if_interrupted();
+        let endpoint = task::ready!(self.context.connections.poll_accept(self.id, cx))?;
+        Poll::Ready(Ok((TcpStream { context: Arc::clone(&self.context), endpoint }, endpoint.peer)))
+    }
+
+    /// Returns the address to which it is bound. This never fails.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address)
+    }
+}
+
+impl Drop for TcpListener {
+    fn drop(&mut self) {
+        self.context.connections.close(self.id);
+    }
+}
+
+impl fmt::Debug for TcpListener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TcpListener").field("address", &self.address).finish_non_exhaustive()
+    }
+}
+
+/// A simulated `tokio::net::TcpStream`.
+pub struct TcpStream {
+    context: Arc<Context>,
+    endpoint: Endpoint,
+}
+
+impl TcpStream {
+    /// Connects the caller's host to a listener.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no such host, if nothing listens on the port, or after 127 s without an answer.
+    pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
+        let peer = resolve(&address)?;
+        let (context, kernel) = Context::current()?;
+        let target = context.host_at(kernel.id, peer.ip()).ok_or_else(|| {
+            io::Error::new(
+                ErrorKind::HostUnreachable,
+                format!("no simulated host has the address {}", peer.ip()),
+            )
+        })?;
+        let stream = TcpStream { endpoint: context.connections.connect(kernel.id, target, peer), context };
+        poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
+        stream.context.journal.count(|tally| tally.connections += 1);
+        Ok(stream)
+    }
+
+    /// Returns the address of this end. This never fails.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.endpoint.local)
+    }
+
+    /// Returns the address of the other end. This never fails.
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.endpoint.peer)
+    }
+
+    /// Does nothing, because a simulated stream never delays a write.
+    pub fn set_nodelay(&self, _nodelay: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Splits the stream into halves for two tasks. `tokio::io::split` works, too.
+    #[must_use]
+    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
+        let stream = Arc::new(self);
+        (OwnedReadHalf(Arc::clone(&stream)), OwnedWriteHalf(stream))
+    }
+
+    fn receive(&self, cx: &task::Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.context.journal.stop_if_interrupted();
+        self.context.connections.poll_read(self.endpoint.id, cx, buffer)
+    }
+
+    fn send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.context.journal.stop_if_interrupted();
+        self.context.kernel(self.endpoint.id.host).note_activity(self.context.journal.now());
+        self.context.connections.poll_write(self.endpoint.id, cx, bytes)
+    }
+
+    fn shut_down(&self) {
+        self.context.connections.shut_down(self.endpoint.id);
+    }
+}
+
+impl Drop for TcpStream {
+    fn drop(&mut self) {
+        self.context.connections.close(self.endpoint.id);
+    }
+}
+
+impl fmt::Debug for TcpStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Endpoint { local, peer, .. } = &self.endpoint;
+        f.debug_struct("TcpStream").field("local", local).field("peer", peer).finish_non_exhaustive()
+    }
+}
+
+impl AsyncRead for TcpStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.receive(cx, buffer)
+    }
+}
+
+impl AsyncWrite for TcpStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.send(cx, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        self.shut_down();
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The half of a [`TcpStream`] that reads.
+#[derive(Debug)]
+pub struct OwnedReadHalf(Arc<TcpStream>);
+
+impl AsyncRead for OwnedReadHalf {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.0.receive(cx, buffer)
+    }
+}
+
+/// The half of a [`TcpStream`] that writes. Dropping it ends the stream in that direction.
+#[derive(Debug)]
+pub struct OwnedWriteHalf(Arc<TcpStream>);
+
+impl AsyncWrite for OwnedWriteHalf {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.0.send(cx, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        self.0.shut_down();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for OwnedWriteHalf {
+    fn drop(&mut self) {
+        self.0.shut_down();
+    }
+}

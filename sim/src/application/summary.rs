@@ -1,0 +1,80 @@
+//! [`Summary`]: what the seeds of a simulation have tested, if all have passed.
+
+use core::fmt;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::journal::Outcome;
+use super::tally::Tally;
+
+/// The result of a simulation whose seeds have all passed. `Display` prints in one line what they have tested.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    pub(super) nondeterminism: Option<String>,
+    pub(super) tally: Tally,
+    trace_hash: u64,
+}
+
+impl Summary {
+    /// Creates the summary of no run, which counts the seeds that reach these situations.
+    pub(super) fn new(situations: &[String]) -> Summary {
+        Summary { nondeterminism: None, tally: Tally::new(situations), trace_hash: 0 }
+    }
+
+    /// Adds a run. The order of the runs does not matter.
+    pub(super) fn add(&mut self, outcome: &Outcome) {
+        self.tally.add(&outcome.tally);
+        self.trace_hash ^= xxh3_64_with_seed(&outcome.hash().to_le_bytes(), outcome.plan.seed);
+    }
+
+    /// Describes where two runs of the first seed have differed, if they have.
+    #[must_use]
+    pub fn nondeterminism(&self) -> Option<&str> {
+        self.nondeterminism.as_deref()
+    }
+
+    /// Returns the hash of all events of all seeds. A deterministic application has the same one each time.
+    #[must_use]
+    pub fn trace_hash(&self) -> u64 {
+        self.trace_hash
+    }
+
+    /// Returns the number of seeds that have reached a situation, or `None` if it was not passed to
+    /// [`sometimes`](super::Simulation::sometimes).
+    #[must_use]
+    pub fn seeds_with(&self, situation: &str) -> Option<u64> {
+        self.tally.situations.iter().find(|it| it.text == situation).map(|it| it.seeds)
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tally = &self.tally;
+        write!(f, "{} passed, {} s simulated", counted(tally.seeds, "seed"), tally.simulated / 1000)?;
+        if tally.faults == 0 {
+            f.write_str("; no faults")?;
+        } else {
+            let faults = counted(tally.faults, "fault");
+            let longest = tally.longest_fault / 1000;
+            write!(f, "; {} of {faults} had an effect, for up to {longest} s", tally.effective_faults)?;
+        }
+        write!(f, "; {}", counted(tally.restarts, "restart"))?;
+        if tally.calls > 0 {
+            write!(f, "; {} of {} unanswered", tally.unanswered_calls, counted(tally.calls, "call"))?;
+        }
+        if tally.connections > 0 {
+            write!(f, "; {}", counted(tally.connections, "TCP connection"))?;
+        }
+        if tally.file_changes > 0 {
+            write!(f, "; {}", counted(tally.file_changes, "file change"))?;
+        }
+        for situation in &tally.situations {
+            write!(f, "; {:?} in {}", situation.text, counted(situation.seeds, "seed"))?;
+        }
+        Ok(())
+    }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,62 @@
+//! [`Tally`]: what one or more runs have tested.
+
+/// Counts what has happened in one or more runs. Times are in milliseconds.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tally {
+    pub(super) seeds: u64,
+    pub(super) simulated: u64,
+    pub(super) faults: u64,
+    /// Number of faults that have dropped, delayed, ended or failed something.
+    pub(super) effective_faults: u64,
+    /// Length of the longest one of those.
+    pub(super) longest_fault: u64,
+    pub(super) restarts: u64,
+    /// Number of calls of resources.
+    pub(super) calls: u64,
+    pub(super) unanswered_calls: u64,
+    pub(super) connections: u64,
+    pub(super) file_changes: u64,
+    pub(super) situations: Vec<Situation>,
+}
+
+/// A situation that some seed must reach.
+#[derive(Clone, Debug)]
+pub(super) struct Situation {
+    /// Part of an event that shows it.
+    pub(super) text: String,
+    /// Number of seeds that have reached it.
+    pub(super) seeds: u64,
+}
+
+impl Tally {
+    /// Creates the tally of no run, which looks for the events with these texts.
+    pub(super) fn new(situations: &[String]) -> Tally {
+        let situations = situations.iter().map(|text| Situation { text: text.clone(), seeds: 0 }).collect();
+        Tally { situations, ..Tally::default() }
+    }
+
+    /// Records the situations that an event of this run shows.
+    pub(super) fn observe(&mut self, event: &str) {
+        for situation in &mut self.situations {
+            if situation.seeds == 0 && event.contains(&situation.text) {
+                situation.seeds = 1;
+            }
+        }
+    }
+
+    pub(super) fn add(&mut self, other: &Tally) {
+        self.seeds += other.seeds;
+        self.simulated += other.simulated;
+        self.faults += other.faults;
+        self.effective_faults += other.effective_faults;
+        self.longest_fault = self.longest_fault.max(other.longest_fault);
+        self.restarts += other.restarts;
+        self.calls += other.calls;
+        self.unanswered_calls += other.unanswered_calls;
+        self.connections += other.connections;
+        self.file_changes += other.file_changes;
+        for (situation, other) in self.situations.iter_mut().zip(&other.situations) {
+            situation.seeds += other.seeds;
+        }
+    }
+}
