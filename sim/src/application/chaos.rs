@@ -88,7 +88,8 @@ impl Chaos {
             }
             let busy = (1..=hosts).filter(|host| context.kernel(*host).is_busy(now)).collect();
             let callers = (1..=hosts).filter(|host| context.kernel(*host).has_just_called(now)).collect();
-            let targets = Targets { hosts, nodes: context.site.shape.nodes, busy, callers };
+            let has_files = (1..=hosts).any(|host| context.kernel(host).has_changed_files());
+            let targets = Targets { hosts, nodes: context.site.shape.nodes, busy, callers, has_files };
             if let Some((ids, ends)) =
                 context.journal.with_plan(|plan| draw.end_at_takeover(time, &targets, plan))
             {

@@ -49,6 +49,11 @@ const LONG: [FaultKind; 9] = {
     [Isolation, Isolation, Isolation, Partition, Unreachable, Restart, PowerLoss, DiskFills, DiskFills]
 };
 
+/// The kinds of faults that interrupt the update of a file.
+const OF_FILES: [FaultKind; 4] = {
+    use FaultKind::{PowerLoss, ReorderedWrites, Restart, TornWrites};
+    [Restart, PowerLoss, TornWrites, ReorderedWrites]
+};
 /// The kinds of faults that take a quorum away.
 const OUTAGES: [FaultKind; 5] = {
     use FaultKind::{DiskFills, Isolation, PowerLoss};
@@ -65,6 +70,8 @@ pub(super) struct Targets {
     pub(super) busy: Vec<u64>,
     /// Those of them that have called a resource.
     pub(super) callers: Vec<u64>,
+    /// Whether any program has changed a file.
+    pub(super) has_files: bool,
 }
 
 /// The hosts whose processes the faults may end.
@@ -236,9 +243,11 @@ impl Draw {
         self.next_short = now + self.stream.between(50, self.gap_max);
         let others = source(targets).kinds(|kind| OTHERS.contains(&kind));
         let kinds = if self.stream.chance(2, 3) { &OF_PROCESSES[..] } else { &others };
-        let kind = *pick(&mut self.stream, kinds);
+        // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief ones leave time for the next.
+        let tests_files = targets.has_files && self.crashes != Crashes::Nowhere && self.stream.chance(1, 2);
+        let kind = *pick(&mut self.stream, if tests_files { &OF_FILES } else { kinds });
         let kind = self.permitted(kind);
-        let lengths = pick(&mut self.stream, &SHORT);
+        let lengths = if tests_files { &SHORT[0] } else { pick(&mut self.stream, &SHORT) };
         let ends = (now + self.stream.between(lengths.start, lengths.end)).min(self.ends);
         let hits_several = !self.is_confined(kind) && self.stream.chance(1, 8);
         let count = if hits_several { self.stream.between(1, targets.hosts + 1) } else { 1 };
@@ -383,7 +392,7 @@ mod tests {
         for (seed, hosts) in (0..300).zip((1..=5).cycle()) {
             let plan = plan_of(
                 seed,
-                &Targets { hosts, nodes: hosts, busy: Vec::new(), callers: Vec::new() },
+                &Targets { hosts, nodes: hosts, busy: Vec::new(), callers: Vec::new(), has_files: false },
                 7000..27_000,
             );
             assert!(plan.faults.iter().all(|window| window.begins >= 7000 && window.ends <= 27_000));
@@ -395,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_third_of_the_seeds_pause_the_busy_host_for_longer_than_a_lease() {
-        let targets = Targets { hosts: 9, nodes: 3, busy: vec![7], callers: Vec::new() };
+        let targets = Targets { hosts: 9, nodes: 3, busy: vec![7], callers: Vec::new(), has_files: false };
         let is_hit = |window: &Window| {
             window.fault == Fault::Pause { node: 7 } && window.ends - window.begins >= 12_000
         };

@@ -7,6 +7,7 @@ use rivven_cluster::primitives::lock;
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::storage::block_device::Device;
+use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
 use crate::kit::faults::Cut;
@@ -28,6 +29,8 @@ struct State {
     called_at: Option<u64>,
     /// The disk of the program, once that has used it.
     device: Option<Device>,
+    /// A copy of its files for the destructors of a process that has crashed.
+    scratch: Option<SimFolder>,
     has_changed_files: bool,
     trigger: Option<Trigger>,
     latency: Stream,
@@ -49,6 +52,7 @@ impl Kernel {
             active_at: None,
             called_at: None,
             device: None,
+            scratch: None,
             has_changed_files: false,
             trigger: None,
             latency: site.seed.stream("file latency", id),
@@ -79,9 +83,17 @@ impl Kernel {
         lock(&self.state).device.get_or_insert_with(|| self.hardware.database_device()).attach()
     }
 
+    /// Returns a copy of the files, which is discarded when the next process has run.
+    pub(super) fn scratch_files(&self) -> SimFolder {
+        let files = self.device().files();
+        lock(&self.state).scratch.get_or_insert_with(|| files.duplicate()).clone()
+    }
+
     /// Completes all operations on that disk, so that a crash no longer interrupts them. It can still lose unsynced data.
     pub(super) fn settle(&self) {
-        if let Some(device) = &lock(&self.state).device {
+        let mut state = lock(&self.state);
+        state.scratch = None;
+        if let Some(device) = &state.device {
             device.settle();
         }
     }

@@ -187,7 +187,17 @@ impl Messages {
     ///
     /// A retry then often overtakes its first attempt. But a script could not tell when a message arrives after its fault.
     pub(super) fn set_backoff(&self, backs_off: bool) {
-        lock(&self.state).backs_off = backs_off;
+        let mut state = lock(&self.state);
+        state.backs_off = backs_off;
+        if backs_off {
+            return;
+        }
+        let latest = self.journal.now() + RETRANSMISSION;
+        let mut waiting = core::mem::take(&mut state.queue);
+        while let Some((due, message)) = waiting.pop() {
+            let due = if matches!(message.stage, Stage::Dropped) { due.min(latest) } else { due };
+            state.queue.push(due, message);
+        }
     }
 
     /// Passes all messages of a process to the operating system, because the process has got past the code that sends them.

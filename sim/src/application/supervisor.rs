@@ -16,6 +16,7 @@ use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY};
 use crate::kit::faults::{Cut, FaultKind, Window};
 use crate::kit::report::{Kind, Lane};
+use crate::kit::runtime::choice::pick;
 
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
 const GRACE_PERIOD: u64 = 60_000;
@@ -179,7 +180,11 @@ impl Supervisor {
         let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < latest;
         if can_wait && stream.chance(3, 4) {
             let awaits_replacement = stream.chance(2, 3);
-            self.kernel.set_trigger(Some(Trigger { cut, awaits_replacement, skipped: stream.below(4) }));
+            self.kernel.set_trigger(Some(Trigger {
+                cut,
+                awaits_replacement,
+                skipped: *pick(&mut stream, &[0, 0, 1, 1, 2, 3, 4]),
+            }));
         } else {
             self.complete_crash();
         }

@@ -20,6 +20,8 @@ pub(super) struct Volume {
     context: Arc<Context>,
     kernel: Arc<Kernel>,
     pub(super) folder: SimFolder,
+    /// Whether the folder is only a copy, because the process had crashed when it asked for it.
+    is_scratch: bool,
 }
 
 /// What a change does to a file.
@@ -93,7 +95,9 @@ impl Volume {
             let text = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
-        Ok(Volume { folder: kernel.device().files(), context, kernel })
+        let is_scratch = context.journal.actor().is_none();
+        let folder = if is_scratch { kernel.scratch_files() } else { kernel.device().files() };
+        Ok(Volume { context, kernel, folder, is_scratch })
     }
 
     /// Describes the file or directory with a [name](name_of), if there is one.
@@ -136,12 +140,12 @@ impl Volume {
         text: &str,
         work: impl FnOnce(&SimFolder) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Volume { context, kernel, folder } = self;
+        let Volume { context, kernel, folder, is_scratch } = self;
         let journal = &context.journal;
         journal.stop_if_interrupted();
         // A process that has crashed would not run this destructor. An error could make it panic while it unwinds.
         if journal.actor().is_none() {
-            return Ok(());
+            return if *is_scratch { work(folder) } else { Ok(()) };
         }
         // The order of destructors at an exit does not follow from the seed.
         if journal.is_quiet() {

@@ -127,6 +127,9 @@ fn nothing_that_a_process_does_after_its_crash_counts() {
         fn drop(&mut self) {
             let result = self.0.write_all(b"end").and_then(|()| fs::rename("log", "closed"));
             assert!(result.is_ok(), "{result:?}");
+            fs::write("marker", "clean")
+                .and_then(|()| fs::rename("marker", "closed"))
+                .expect("the disk has no fault");
         }
     }
     let faults = (1..=8).map(

@@ -150,6 +150,21 @@ fn data_of_a_process_that_exits_arrives_although_a_pause_has_waited_for_it() {
 }
 
 #[test]
+fn stream_stops_backing_off_when_the_random_faults_end() {
+    let plan = r#"{ "format": 1, "seed": 0, "hosts": 1, "faults": [{ "id": 1, "begins": 0, "ends": 7000, "fault": { "isolation": { "node": 1 } } }] }"#;
+    Simulation::new(1).replay(plan).run(async |world: World| {
+        world.start(echo);
+        let mut stream = TcpStream::connect("node1:7").await?;
+        for number in 0..4 {
+            stream.write_u8(number).await?;
+        }
+        world.random_faults(seconds(7)).await;
+        timeout(millis(250), stream.read_u32()).await??;
+        Ok(())
+    });
+}
+
+#[test]
 fn dropped_stream_with_unread_data_is_reset_after_what_it_has_sent() {
     passes(0, async |world: World| {
         world.host("server", async |_: Host| {
