@@ -99,6 +99,10 @@ impl<S: StateMachine> Observer<S> for Reporter {
     }
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
+        // The command on which a state machine has failed has no answer. A corrected binary gives it one.
+        if node.halted().is_some() {
+            return;
+        }
         let fingerprints = node.fingerprints();
         let mut state = lock(&self.replicas.0);
         state.is_due.insert(self.node, node.awaits_comparison());
