@@ -11,12 +11,12 @@ use std::sync::{Arc, Once};
 use super::journal::{Cause, Journal};
 
 /// Parts of tokio's panic messages, and what they mean in a simulation.
-const HINTS: [(&str, &str); 6] = [
+const HINTS: [(&str, &str); 5] = [
     (
         "IO is disabled",
-        "Real sockets do not work in a simulation. Use those of `rivven_sim::application::net`, and start a node with `Host::node`.",
+        "Real sockets do not work in a simulation, nor do signals. Use `rivven_sim::application::net`, `Host::node` and \
+         `Host::terminated`.",
     ),
-    ("no signal driver", "Real signals do not work in a simulation. Wait for `Host::terminated`."),
     (
         "PoisonError",
         "A crash during a file operation unwinds its task. Keep what outlives a process in a `Resource`, not in a `Mutex`.",
