@@ -436,7 +436,8 @@ impl Engine {
         self.batch_bytes += call.length();
         self.space.note_write(call.length());
         self.batch.get_or_insert((before, Vec::new())).1.push(call);
-        if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) {
+        // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
+        if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) || self.space.needs_sync() {
             self.commit(false)?;
         }
         Ok(answer)

@@ -96,11 +96,9 @@ impl Engine {
         }
         for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
             self.append(call)?;
-            if self.space.needs_sync() {
-                self.commit(true)?;
-                if self.space.shortfall(0, self.space.reusable).is_some() {
-                    break;
-                }
+            let is_synced = self.space.unsynced == 0;
+            if is_synced && self.space.shortfall(0, self.space.reusable).is_some() {
+                break;
             }
         }
         self.commit(false)?;

@@ -610,6 +610,17 @@ fn unused_pages_count_as_room_for_a_copy() {
 }
 
 #[test]
+fn backlog_is_synced_in_parts_while_space_is_short() {
+    let table = Table::new(1..=1);
+    let mut stored = Stored::open(table.clone()).unwrap();
+    stored.handle.lock().space = space_with_free(60);
+    for index in 2..34 {
+        drop(stored.apply(LogIndex::new(index), b"change"));
+    }
+    assert_eq!(table.syncs.load(Relaxed), 4);
+}
+
+#[test]
 fn full_database_is_synced_once_after_a_view_has_closed() {
     let table = Table::new(1..=1);
     let mut stored = Stored::open(table.clone()).unwrap();
