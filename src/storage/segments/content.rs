@@ -314,7 +314,9 @@ pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> 
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
         is_possible && content.segment.holds(written_for, header, body)
     };
-    (offset..length).step_by(aligned).any(is_later)
+    // A write that has replaced the first record can begin in the padding of the segment's header.
+    let from = if offset == HEADER_BYTES { 0 } else { offset };
+    (from..length).step_by(aligned).any(is_later)
 }
 
 /// Reads a whole file with `read`.

@@ -8,7 +8,7 @@ use rivven_cluster::driver::{
     Owner, ReadOnly, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::id::{BootId, Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
@@ -278,11 +278,17 @@ impl Medium for SimFolder {
         self.forget_lack_of_room();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
+        let before = self.disk_faults().misdirects_by.map(|_| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         if listing.has_decayed() && !has_forgotten(&resumed) {
             return Ok((Box::new(store), listing.complete(resumed)));
         }
-        match with_batches(resumed, self.attach(), owner) {
+        // A start writes the last record again. If that is misdirected, the disk no longer has what the start has read.
+        let read = match before {
+            Some(before) if resumed.boot != BootId::default() => before,
+            _ => self.attach(),
+        };
+        match with_batches(resumed, read, owner) {
             // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();

@@ -152,16 +152,25 @@ fn a_log_with_regular_snapshots_needs_no_new_files() {
     assert_eq!(files_after[2], files_after[5], "the numbers of the files on the disk");
 }
 
-/// The disk puts a long write half a kilobyte before its place, where it replaces the last batches.
 #[test]
 fn a_misdirected_write_is_found_even_if_no_record_is_left_behind_it() {
+    assert_misdirected_write_is_found(20);
+}
+
+#[test]
+fn a_misdirected_write_is_found_if_it_begins_before_the_first_record() {
+    assert_misdirected_write_is_found(3);
+}
+
+/// After the entries below `end`, the disk puts a long write half a kilobyte before its place, where it replaces the last batches.
+fn assert_misdirected_write_is_found(end: u64) {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("log-0000000000000001");
     let content = || std::fs::read(&file).expect("the first segment");
     let mut store = open(folder.path());
     let [birth, _] = batches();
     store.write(&birth).expect("a sound disk");
-    for index in 2..20 {
+    for index in 2..end {
         let write = WriteBatch { entries: vec![entry(index, 2)], ..WriteBatch::default() };
         store.write(&write).expect("a sound disk");
     }
