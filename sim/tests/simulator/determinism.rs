@@ -100,8 +100,6 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
         }
         // A copy of a node does not continue the recording of the original.
         scenario.shape.records_flights = false;
-        // Nor does it continue its exports.
-        scenario.shape.backs_up = false;
         // A state that cannot be decoded cannot be copied.
         scenario.faults.retain(|window| window.fault != Fault::UnreadableState);
         let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());

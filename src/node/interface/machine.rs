@@ -209,7 +209,9 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Replaces the node by a copy from its image, for the checker of images. No job may have the state machine.
     #[doc(hidden)]
-    pub fn replace_node(&mut self, copy: Node<S>) {
+    pub fn replace_node(&mut self, mut copy: Node<S>) {
+        // Only jobs read this data, so no image has it.
+        copy.core_mut().cx.jobs.exports = core::mem::take(&mut self.node.core_mut().cx.jobs.exports);
         self.node = copy;
         self.node.offload_locally();
     }

@@ -4,7 +4,6 @@ use super::World;
 use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::world::flights::Flights;
-use crate::kit::runtime::MILLISECOND;
 
 /// Key of the random stream for the pauses between two replays.
 const PAUSES: u64 = 99;
@@ -12,10 +11,8 @@ const PAUSES: u64 = 99;
 impl<A: Application> World<A> {
     /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
     pub(super) fn replay_flights(&mut self) {
-        // A new node is recorded only after the next recording has begun. An image lacks the exports, which is a fault.
-        if !self.scenario.shape.is_on_trial_at(self.now / MILLISECOND) {
-            self.write_nodes_down();
-        }
+        // A new node is recorded only after the next recording has begun.
+        self.write_nodes_down();
         let flights = Flights::of(self.seed);
         for tape in self.take_tapes(|| flights.ring()) {
             flights.judge(tape, &mut self.checkers, &mut self.marks);
