@@ -22,11 +22,19 @@ pub struct Replicas(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The first report of each range, by its end, its start, and whether it has the state.
-    reports: SortedMap<(LogIndex, LogIndex, bool), Report>,
+    /// The first report of each subject, by the index at which that ends.
+    reports: SortedMap<(LogIndex, Subject), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
     is_due: SortedMap<NodeId, bool>,
     divergence: Option<String>,
+}
+
+/// What a comparison is about.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Subject {
+    AnswersAfter(LogIndex),
+    /// A node that has restored a snapshot has another range of answers, but must have the same state.
+    State,
 }
 
 #[derive(Clone, Copy)]
@@ -57,17 +65,28 @@ impl Replicas {
 
 impl State {
     fn add(&mut self, report: Report) {
+        if report.fingerprint.has_answers() {
+            self.compare(Subject::AnswersAfter(report.fingerprint.after), report);
+        }
+        if report.fingerprint.has_state() {
+            self.compare(Subject::State, report);
+        }
+    }
+
+    fn compare(&mut self, subject: Subject, report: Report) {
         let Report { node, fingerprint: own, .. } = report;
-        let first = self.reports.entry((own.until, own.after, own.has_state())).or_insert(report);
+        let first = self.reports.entry((own.until, subject)).or_insert(report);
         if first.lineage != report.lineage {
             *first = report;
         }
-        let place = if own.has_other_answers(&first.fingerprint) {
-            Some(format!("other answers between index {} and {}", own.after, own.until))
-        } else if own.has_other_state(&first.fingerprint) {
-            Some(format!("another state at index {}", own.until))
-        } else {
-            None
+        let place = match subject {
+            Subject::AnswersAfter(after) if own.has_other_answers(&first.fingerprint) => {
+                Some(format!("other answers between index {after} and {}", own.until))
+            }
+            Subject::State if own.has_other_state(&first.fingerprint) => {
+                Some(format!("another state at index {}", own.until))
+            }
+            Subject::AnswersAfter(_) | Subject::State => None,
         };
         if let Some(place) = place {
             let other = if first.node == node {

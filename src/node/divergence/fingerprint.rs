@@ -29,6 +29,10 @@ impl Fingerprint {
         ranges.map(|(after, until, hashes)| Fingerprint { after, until, hashes, feature_level }).collect()
     }
 
+    pub(crate) fn has_answers(&self) -> bool {
+        self.hashes.answers.is_some()
+    }
+
     pub(crate) fn has_state(&self) -> bool {
         self.hashes.state.is_some()
     }

@@ -283,3 +283,40 @@ async fn states_that_differ_fail_the_shutdown_unless_that_is_allowed() -> Outcom
     assert_matches!(result, Err(TestClusterError::Diverged { what, .. }) if what.contains("another state"));
     Ok(diverged(TestCluster::builder(2).allow_divergence(), true).await?.shutdown().await?)
 }
+
+/// Counts its commands, and loses that count when it restores a snapshot.
+#[derive(Default)]
+struct Forgetful(u8);
+
+impl StateMachine for Forgetful {
+    fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
+        self.0 += 1;
+        Bytes::new()
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        vec![self.0].into()
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn state_of_a_node_that_has_restored_a_snapshot_is_compared() -> Outcome {
+    let builder = TestCluster::builder(2).configure(|config| config.limits.snapshot_entries = 20);
+    let mut cluster = builder.start(|_| Forgetful::default()).await?;
+    for _ in 0..100 {
+        cluster.client(1).propose("command".into()).await?;
+    }
+    cluster.restart(2).await?;
+    cluster.client(1).propose("command".into()).await?;
+    let result = cluster.shutdown().await;
+    assert_matches!(result, Err(TestClusterError::Diverged { what, .. }) if what.contains("another state"));
+    Ok(())
+}
