@@ -1,7 +1,7 @@
 //! Tells a program that never starts from one that has run, by how its processes have ended.
 //!
 //! The simulator cannot know when a program is up. One that cannot start returns an error after about the same time in each
-//! process, with or without a fault. One that has started has a process that lasts longer, or that succeeds.
+//! process that meets no fault. One that has started has a process that lasts longer, or that succeeds.
 
 /// Time in milliseconds within which a single error counts as one of the start.
 const START: u64 = 1000;
@@ -11,13 +11,14 @@ const VARIATION: u64 = 5000;
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
+    /// Number of errors that no fault explains.
     errors: u64,
-    /// The least and the greatest age at an error.
+    /// The least and the greatest age at such an error.
     shortest: u64,
     longest: u64,
-    has_error_without_fault: bool,
     has_success: bool,
-    longest_killed: u64,
+    /// The greatest age at a kill, or at an error after a fault.
+    longest_interrupted: u64,
 }
 
 impl Lifetimes {
@@ -26,22 +27,24 @@ impl Lifetimes {
     }
 
     pub(super) fn add_kill(&mut self, age: u64) {
-        self.longest_killed = self.longest_killed.max(age);
+        self.longest_interrupted = self.longest_interrupted.max(age);
     }
 
     pub(super) fn add_error(&mut self, age: u64, has_met_fault: bool) {
+        if has_met_fault {
+            return self.add_kill(age);
+        }
         self.shortest = if self.errors == 0 { age } else { self.shortest.min(age) };
         self.longest = self.longest.max(age);
         self.errors += 1;
-        self.has_error_without_fault |= !has_met_fault;
     }
 
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
         let limit = if self.errors == 1 { START } else { 2 * self.shortest + VARIATION };
         let has_run =
-            self.has_success || self.longest >= limit || self.longest_killed.max(age) > self.longest;
-        self.has_error_without_fault && !has_run
+            self.has_success || self.longest >= limit || self.longest_interrupted.max(age) > self.longest;
+        self.errors > 0 && !has_run
     }
 }
 
@@ -70,5 +73,12 @@ mod tests {
         assert!(!after_errors(&[3000], false).has_never_started(0));
         assert!(!after_errors(&[2, 30_000, 2], false).has_never_started(0));
         assert!(!after_errors(&[2, 2], true).has_never_started(0));
+    }
+
+    #[test]
+    fn process_that_a_fault_has_ended_is_no_failed_start() {
+        let mut lifetimes = after_errors(&[3000], true);
+        lifetimes.add_error(2, false);
+        assert!(!lifetimes.has_never_started(50));
     }
 }
