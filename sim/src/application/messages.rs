@@ -259,9 +259,9 @@ impl Messages {
     fn retransmit(&self, now: u64, message: Message) {
         if now < message.expires {
             let backs_off = lock(&self.state).backs_off && message.id.number.is_multiple_of(2);
-            let interval =
-                if backs_off { RETRANSMISSION_MAX.min(2 * message.interval) } else { RETRANSMISSION };
-            self.schedule(now + message.interval, Message { stage: Stage::Dropped, interval, ..message });
+            let wait = if backs_off { message.interval } else { RETRANSMISSION };
+            let interval = if backs_off { RETRANSMISSION_MAX.min(2 * wait) } else { wait };
+            self.schedule(now + wait, Message { stage: Stage::Dropped, interval, ..message });
         } else {
             self.give_up(message);
         }
