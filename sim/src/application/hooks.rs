@@ -3,8 +3,9 @@
 //! tokio catches the panic of a spawned task, and only its `JoinHandle` reports it. So a panic hook has to record it. On all other
 //! threads, the hook calls the one that was installed before it.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write as _};
 use std::panic::{self, PanicHookInfo};
 use std::sync::{Arc, Once};
 
@@ -19,7 +20,8 @@ const HINTS: [(&str, &str); 5] = [
     ),
     (
         "PoisonError",
-        "A crash during a file operation unwinds its task. Keep what outlives a process in a `Resource`, not in a `Mutex`.",
+        "A crash during a file operation unwinds its task, which poisons the mutexes that it holds. Use \
+         `PoisonError::into_inner` in destructors, and keep what outlives a process in a `Resource`.",
     ),
     ("Cannot block the current thread", BLOCKING),
     ("Cannot start a runtime from within", BLOCKING),
@@ -30,6 +32,8 @@ const BLOCKING: &str =
 
 thread_local! {
     static JOURNAL: RefCell<Option<Arc<Journal>>> = const { RefCell::new(None) };
+    /// The place and the message of the latest panic.
+    static LAST_PANIC: Cell<String> = const { Cell::new(String::new()) };
 }
 
 /// Sends the panics of this thread to a journal.
@@ -71,20 +75,24 @@ pub(super) fn current_journal() -> Option<Arc<Journal>> {
 }
 
 fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
-    if panic.payload_as_str() == Some("panic in a destructor during cleanup") {
+    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    let message = panic.payload_as_str().unwrap_or("the panic has no message");
+    let mut description = format!("panicked at {place}:\n{message}");
+    if let Some((_, hint)) = HINTS.iter().find(|(part, _)| message.contains(part)) {
+        description = format!("{description}\n{hint}");
+    }
+    let previous = LAST_PANIC.try_with(|last| last.replace(description.clone())).unwrap_or_default();
+    if message == "panic in a destructor during cleanup" {
         let seed = journal.with_plan(|plan| plan.seed);
-        eprintln!(
-            "seed {seed}: a destructor on host {} has panicked while its task was unwinding",
-            journal.host()
+        let host = journal.host();
+        // The process aborts next, which would lose what the test harness has captured from `eprintln!`.
+        let _ = writeln!(
+            io::stderr(),
+            "seed {seed}: while its task was unwinding, a destructor on host {host} {previous}"
         );
     }
     let Some(actor) = journal.actor().filter(|_| !journal.has_failed()) else { return };
-    let place = panic.location().map(ToString::to_string).unwrap_or_default();
-    let message = panic.payload_as_str().unwrap_or("the panic has no message");
-    let mut text = format!("{} panicked at {place}:\n{message}", journal.name_of(actor));
-    if let Some((_, hint)) = HINTS.iter().find(|(part, _)| message.contains(part)) {
-        text = format!("{text}\n{hint}");
-    }
+    let text = format!("{} {description}", journal.name_of(actor));
     let backtrace = Backtrace::capture();
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| Arc::new(backtrace));
     journal.fail_with_backtrace(Cause::Panic(place), text, backtrace);

@@ -213,15 +213,17 @@ impl Journal {
     /// Unwinds the calling task, without a panic message, if its process has crashed in this step. Returns in a destructor that
     /// already unwinds.
     pub(super) fn stop_if_interrupted(&self) {
-        let is_interrupted = lock(&self.state).mode == Mode::Interrupted;
-        if is_interrupted && !std::thread::panicking() {
+        if self.is_interrupted() && !std::thread::panicking() {
             std::panic::resume_unwind(Box::new("the process has crashed"));
         }
     }
 
-    /// Returns whether a crash has interrupted the last step, and forgets that.
-    pub(super) fn take_interruption(&self) -> bool {
-        core::mem::replace(&mut lock(&self.state).mode, Mode::Everything) == Mode::Interrupted
+    pub(super) fn is_interrupted(&self) -> bool {
+        lock(&self.state).mode == Mode::Interrupted
+    }
+
+    pub(super) fn end_interruption(&self) {
+        lock(&self.state).mode = Mode::Everything;
     }
 
     /// Adds an event of a process to the trace, the timeline and the log.

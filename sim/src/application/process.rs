@@ -110,12 +110,12 @@ impl Process {
         self.runtime.enter()
     }
 
-    /// Drops all tasks.
+    /// Drops all tasks, and waits for the blocking ones.
     pub(super) fn end(self) {
         let inside = self.runtime.enter();
         drop(self.tasks);
         drop(inside);
-        self.runtime.shutdown_background();
+        drop(self.runtime);
     }
 }
 

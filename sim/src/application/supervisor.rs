@@ -114,8 +114,10 @@ impl Supervisor {
         running.age += 1;
         running.has_met_fault |= has_fault;
         let exit = running.process.step(now);
-        if self.pending_crash.is_some() && self.journal.take_interruption() {
-            return self.complete_crash();
+        if self.pending_crash.is_some() && self.journal.is_interrupted() {
+            self.complete_crash();
+            // A blocking task may unwind until its process has been dropped.
+            return self.journal.end_interruption();
         }
         self.kernel.settle();
         match exit {

@@ -159,12 +159,20 @@ impl File {
 
     /// Returns the kind and the length of the file.
     pub fn metadata(&self) -> io::Result<Metadata> {
-        Ok(Metadata { length: self.0.file.as_ref().map(|file| lock(file).length()).transpose()? })
+        Ok(Metadata { length: self.0.file.as_ref().map(|file| self.length_of(file)).transpose()? })
     }
 
     /// Returns another handle with the same position.
     pub fn try_clone(&self) -> io::Result<File> {
         Ok(File(Arc::clone(&self.0)))
+    }
+
+    /// Returns the length of this file. To the destructors of a process that has crashed, it is empty.
+    fn length_of(&self, file: &Mutex<SimFile>) -> io::Result<u64> {
+        match lock(file).length() {
+            Err(_) if self.0.volume.has_crashed() => Ok(0),
+            length => length,
+        }
     }
 
     fn regular(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
@@ -186,10 +194,10 @@ impl File {
 
 impl FileExt for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let file = lock(self.regular(self.0.options.read, "reading")?);
-        let length = buffer.len().min(to_usize(file.length()?.saturating_sub(offset)));
+        let file = self.regular(self.0.options.read, "reading")?;
+        let length = buffer.len().min(to_usize(self.length_of(file)?.saturating_sub(offset)));
         if length > 0 {
-            file.read(offset, &mut buffer[..length])?;
+            lock(file).read(offset, &mut buffer[..length])?;
         }
         Ok(length)
     }

@@ -100,6 +100,11 @@ impl Volume {
         Ok(Volume { context, kernel, folder, is_scratch })
     }
 
+    /// Checks whether the code that is running belongs to a process that has crashed.
+    pub(super) fn has_crashed(&self) -> bool {
+        self.context.journal.actor().is_none()
+    }
+
     /// Describes the file or directory with a [name](name_of), if there is one.
     pub(super) fn find(&self, name: &str) -> io::Result<Option<Metadata>> {
         if name.is_empty() || self.folder.has(&format!("{name}/")) {
@@ -144,7 +149,7 @@ impl Volume {
         let journal = &context.journal;
         journal.stop_if_interrupted();
         // A process that has crashed would not run this destructor. An error could make it panic while it unwinds.
-        if journal.actor().is_none() {
+        if self.has_crashed() {
             return if *is_scratch { work(folder) } else { Ok(()) };
         }
         // The order of destructors at an exit does not follow from the seed.

@@ -155,6 +155,68 @@ fn nothing_that_a_process_does_after_its_crash_counts() {
 }
 
 #[test]
+fn destructors_of_a_crashed_process_can_use_their_open_files() {
+    struct Log(BufWriter<File>);
+    impl Drop for Log {
+        fn drop(&mut self) {
+            self.0.flush().expect("the disk has no fault");
+            io::read_to_string(self.0.get_ref()).expect("it is open for reading");
+        }
+    }
+    passes(1, async |world: World| {
+        world.start(async |_: Host| {
+            let mut logs = Vec::new();
+            for name in ["first", "second"] {
+                let file = File::options().read(true).append(true).create(true).open(name)?;
+                assert_eq!(file.metadata()?.len(), 0);
+                let mut log = Log(BufWriter::new(file));
+                log.0.write_all(b"buffered")?;
+                logs.push(log);
+            }
+            core::future::pending().await
+        });
+        sleep(millis(100)).await;
+        world.crash(1);
+        sleep(seconds(2)).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn blocking_task_that_a_crash_interrupts_leaves_no_file() {
+    struct Marker;
+    impl Drop for Marker {
+        fn drop(&mut self) {
+            if std::thread::panicking() {
+                // The run must wait for this thread, however slow it is.
+                std::thread::sleep(millis(20));
+                fs::write("marker", "").expect("the disk has no fault");
+            }
+        }
+    }
+    let faults = (1..=8).map(
+        |id| json!({ "id": id, "begins": id * 500, "ends": id * 500, "fault": { "restart": { "node": 1 } } }),
+    );
+    let plan = json!({ "format": 1, "seed": 0, "hosts": 1, "faults": Vec::from_iter(faults) });
+    Simulation::new(1).replay(&plan.to_string()).run(async |world: World| {
+        world.start(async |_: Host| {
+            loop {
+                assert!(!fs::exists("marker")?);
+                tokio::task::spawn_blocking(|| {
+                    let _marker = Marker;
+                    fs::write("log", "line")
+                })
+                .await??;
+                sleep(millis(20)).await;
+            }
+        });
+        world.random_faults(seconds(5)).await;
+        sleep(seconds(60)).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn crash_keeps_what_was_written_and_a_power_loss_what_was_synced() {
     passes(1, async |world: World| {
         let found = world.resource("found", Vec::new());
