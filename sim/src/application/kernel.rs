@@ -78,6 +78,11 @@ impl Kernel {
         lock(&self.state).active_at.is_some_and(|at| now < at + BUSY_TIME)
     }
 
+    /// Returns the time at which a program that is no longer busy has last sent or stored something.
+    pub(super) fn idle_since(&self, now: u64) -> Option<u64> {
+        lock(&self.state).active_at.filter(|at| now >= at + BUSY_TIME)
+    }
+
     /// Attaches the current process to the disk of the program.
     pub(super) fn device(&self) -> Device {
         lock(&self.state).device.get_or_insert_with(|| self.hardware.database_device()).attach()

@@ -287,7 +287,7 @@ impl Scheduler {
             let fault = self.journal.with_plan(|plan| plan.describe(&window.fault));
             lines.push(format!("A fault is still active: {fault}."));
         }
-        lines.extend(self.hosts.iter().filter_map(Supervisor::trouble));
+        lines.extend(self.hosts.iter().flat_map(Supervisor::troubles));
         lines.push("If the test only needs more time, raise `Simulation::deadline`.".to_owned());
         lines.join("\n")
     }

@@ -11,6 +11,7 @@ use super::host::Host;
 use super::journal::{Cause, Journal};
 use super::kernel::{Kernel, Trigger};
 use super::lifetimes::Lifetimes;
+use super::log::seconds;
 use super::process::{Exit, Process};
 use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY};
@@ -32,8 +33,8 @@ pub(super) struct Supervisor {
     started: u64,
     /// Time before which no process starts.
     restarts_at: u64,
-    /// The error of the latest process that has returned one.
-    last_error: Option<String>,
+    /// The error of the latest process that has returned one, with its time.
+    last_error: Option<(u64, String)>,
     lifetimes: Lifetimes,
     pending_crash: Option<PendingCrash>,
 }
@@ -132,7 +133,7 @@ impl Supervisor {
                 }
                 self.exit(now, &format!("the process exits with an error: {error}"));
                 self.journal.count(|tally| tally.observe(&error));
-                self.last_error = Some(error);
+                self.last_error = Some((now, error));
             }
             None if running.terminating.is_some_and(|steps| steps > GRACE_PERIOD) => {
                 let text = format!(
@@ -213,26 +214,38 @@ impl Supervisor {
     /// Describes how the program has failed at each start, if it has.
     pub(super) fn failure_to_start(&self) -> Option<String> {
         let age = self.running.as_ref().map_or(0, |running| running.age);
-        let error = self.last_error.as_ref()?;
+        let (_, error) = self.last_error.as_ref()?;
         self.lifetimes.has_never_started(age).then(|| {
             let host = self.journal.name_of(self.lane());
             format!("the program of {host} has never started: it returns an error each time, even without a fault:\n{error}")
         })
     }
 
-    /// Describes what is wrong with the host, if anything is.
-    pub(super) fn trouble(&self) -> Option<String> {
-        let id = self.kernel.id;
-        match (self.running.as_ref().map(|running| running.host.halt()), &self.last_error) {
-            (Some(Some(halt)), _) => Some(format!(
-                "Node {id} has halted ({halt}), but its process still runs. Wait for `RaftNode::stopped`, and return."
+    /// Describes what may be wrong with the host.
+    pub(super) fn troubles(&self) -> Vec<String> {
+        let host = self.journal.name_of(self.lane());
+        let mut lines = Vec::new();
+        match self.running.as_ref().map(|running| running.host.halt()) {
+            Some(Some(halt)) => lines.push(format!(
+                "Node {} has halted ({halt}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
+                self.kernel.id
             )),
-            (_, Some(error)) => {
-                Some(format!("Host {id} has started {} processes. The last error was: {error}", self.started))
+            Some(None) => {
+                if let Some(at) = self.kernel.idle_since(self.journal.now()) {
+                    let at = seconds(at);
+                    lines.push(format!("Since {at}, {host} has not written to a socket, a file or a resource."));
+                }
             }
-            (None, None) => Some(format!("Host {id} is down.")),
-            (Some(None), None) => None,
+            None => lines.push(format!("The process of {host} is down.")),
         }
+        if let Some((at, error)) = &self.last_error {
+            let at = seconds(*at);
+            lines.push(format!(
+                "In {} processes of {host}, the last error was at {at}: {error}",
+                self.started
+            ));
+        }
+        lines
     }
 
     /// Ends the process without a trace of its destructors, which a process that is killed does not run.

@@ -131,11 +131,23 @@ fn missed_deadline_names_the_wait_and_the_state_of_the_hosts() {
     let failure = one_seed().deadline(seconds(3)).try_run(async |world: World| {
         world.start(async |_: Host| Err("no license".into()));
         world.isolate(2);
-        world.resource("database", ()).wait_for(|()| None::<()>).await;
+        let database = world.resource("database", ());
+        let remote = database.clone();
+        world.host("worker", async move |_: Host| {
+            remote.call(|()| ()).await?;
+            core::future::pending().await
+        });
+        database.wait_for(|()| None::<()>).await;
         Ok(())
     });
-    let parts =
-        ["deadline of 3.000 s", "It waits at sim/tests/", "node 2 is isolated", "last error was: no license"];
+    let parts = [
+        "deadline of 3.000 s",
+        "It waits at sim/tests/",
+        "node 2 is isolated",
+        "of host 1, the last error was at ",
+        " s: no license",
+        "worker has not written to a socket",
+    ];
     assert_says(&failure.expect_err("it waits for ever"), &parts);
 }
 
