@@ -33,8 +33,10 @@ pub(super) const RESTART_DELAY: Range<u64> = 100..1000;
 
 /// The hosts and the network of one run. [`Simulation::run`](super::Simulation::run) passes it to the test.
 ///
-/// Each host has a supervisor, which restarts its process within a second if it returns or crashes. The test itself has a host of
-/// its own, which is never paused or isolated. Use `tokio::time::sleep` to let simulated time pass.
+/// Each host has a supervisor, which restarts its process within a second if it returns or [crashes](Self::crash). A random
+/// crash can keep it down for longer. The test itself has a host of its own, which is never paused or isolated.
+///
+/// Use `tokio::time::sleep` to let simulated time pass.
 ///
 /// # Panics
 ///
