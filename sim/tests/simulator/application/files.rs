@@ -184,12 +184,12 @@ fn destructors_of_a_crashed_process_can_use_their_open_files() {
 
 #[test]
 fn blocking_task_that_a_crash_interrupts_leaves_no_file() {
-    struct Marker;
+    /// Writes a file as late as it can: once the other tasks of its process are gone.
+    struct Marker(std::sync::mpsc::Receiver<()>);
     impl Drop for Marker {
         fn drop(&mut self) {
             if std::thread::panicking() {
-                // The run must wait for this thread, however slow it is.
-                std::thread::sleep(millis(20));
+                self.0.recv().expect_err("nothing is sent");
                 fs::write("marker", "").expect("the disk has no fault");
             }
         }
@@ -202,8 +202,9 @@ fn blocking_task_that_a_crash_interrupts_leaves_no_file() {
         world.start(async |_: Host| {
             loop {
                 assert!(!fs::exists("marker")?);
+                let (_sender, receiver) = std::sync::mpsc::channel();
                 tokio::task::spawn_blocking(|| {
-                    let _marker = Marker;
+                    let _marker = Marker(receiver);
                     fs::write("log", "line")
                 })
                 .await??;
