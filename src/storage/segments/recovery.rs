@@ -230,8 +230,8 @@ impl Reader<'_> {
                     return Err(damaged(&place, full.number, full.end));
                 }
                 if !continues {
-                    // The segment was created, but the node crashed before its first record.
-                    let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, 0);
+                    // The segment was created, but the node crashed before its first record. A recycled file has older ones.
+                    let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, replay.serial);
                     if !is_unused || has_record_behind(&before, full.end, replay.serial) {
                         return Err(damaged(&place, full.number, full.end));
                     }

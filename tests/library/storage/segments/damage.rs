@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -552,4 +553,24 @@ fn empty_segment_that_the_next_batch_skips_is_not_damage() {
     let large = WriteBatch { logs: (0..20).map(change).collect(), ..WriteBatch::default() };
     open(folder.path()).write(&large).unwrap();
     assert_eq!(open(folder.path()).recover().unwrap().logs.get(partition(9)).unwrap().end(), Offset::new(20));
+}
+
+/// With about one salt in 2,000, the old records of a recycled file have the checksums of misdirected ones.
+#[test]
+fn old_records_in_a_recycled_segment_without_new_ones_are_not_damage() {
+    let location = |number: u64, salt: u64, offset: u64| {
+        crc32c::crc32c([number, salt, offset].map(u64::to_le_bytes).as_flattened())
+    };
+    let offsets: BTreeSet<u32> = (0..SEGMENT_BYTES).step_by(8).map(|offset| location(1, 1, offset)).collect();
+    let salt = (0..).find(|salt| offsets.contains(&location(2, *salt, 4096))).unwrap();
+
+    let folder = tempfile::tempdir().unwrap();
+    drop(filled(folder.path(), 1));
+    let before = open(folder.path()).recover().unwrap();
+    let mut bytes = fs::read(folder.path().join("log-0000000000000001")).unwrap();
+    bytes[16..32].copy_from_slice([2, salt].map(u64::to_le_bytes).as_flattened());
+    let checksum = crc32c::crc32c(&bytes[..40]);
+    bytes[40..44].copy_from_slice(&checksum.to_le_bytes());
+    fs::write(folder.path().join("log-0000000000000002"), bytes).unwrap();
+    assert_eq!(open(folder.path()).recover().unwrap(), before);
 }
