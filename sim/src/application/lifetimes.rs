@@ -5,20 +5,21 @@
 
 /// Time in milliseconds within which a single error counts as one of the start.
 const START: u64 = 1000;
-/// Difference in milliseconds between two starts that fail in the same way. The first one may also wait for its cluster.
+/// Difference in milliseconds between two starts that fail in the same way. A fault or a new cluster can delay the error.
 const VARIATION: u64 = 5000;
 
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
-    /// Number of errors that no fault explains.
+    /// Number of errors that no fault explains, with the least and the greatest age at one of them.
     errors: u64,
-    /// The least and the greatest age at such an error.
     shortest: u64,
     longest: u64,
-    has_success: bool,
-    /// The greatest age at a kill, or at an error after a fault.
+    /// The greatest age at an error after a fault.
+    longest_with_fault: u64,
+    /// The greatest age at a kill, or at the first fault of a process that has then returned an error.
     longest_interrupted: u64,
+    has_success: bool,
 }
 
 impl Lifetimes {
@@ -30,9 +31,12 @@ impl Lifetimes {
         self.longest_interrupted = self.longest_interrupted.max(age);
     }
 
-    pub(super) fn add_error(&mut self, age: u64, has_met_fault: bool) {
-        if has_met_fault {
-            return self.add_kill(age);
+    /// Records an error. `first_fault` is the age at which the process has first met a fault.
+    pub(super) fn add_error(&mut self, age: u64, first_fault: Option<u64>) {
+        if let Some(first_fault) = first_fault {
+            self.longest_with_fault = self.longest_with_fault.max(age);
+            self.longest_interrupted = self.longest_interrupted.max(first_fault);
+            return;
         }
         self.shortest = if self.errors == 0 { age } else { self.shortest.min(age) };
         self.longest = self.longest.max(age);
@@ -42,8 +46,9 @@ impl Lifetimes {
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
         let limit = if self.errors == 1 { START } else { 2 * self.shortest + VARIATION };
-        let has_run =
-            self.has_success || self.longest >= limit || self.longest_interrupted.max(age) > self.longest;
+        let has_run = self.has_success
+            || self.longest.max(self.longest_with_fault) >= limit
+            || self.longest_interrupted.max(age) > self.longest;
         self.errors > 0 && !has_run
     }
 }
@@ -55,7 +60,7 @@ mod tests {
     fn after_errors(ages: &[u64], has_met_fault: bool) -> Lifetimes {
         let mut lifetimes = Lifetimes::default();
         for age in ages {
-            lifetimes.add_error(*age, has_met_fault);
+            lifetimes.add_error(*age, has_met_fault.then_some(0));
         }
         lifetimes
     }
@@ -77,8 +82,15 @@ mod tests {
 
     #[test]
     fn process_that_a_fault_has_ended_is_no_failed_start() {
-        let mut lifetimes = after_errors(&[3000], true);
-        lifetimes.add_error(2, false);
-        assert!(!lifetimes.has_never_started(50));
+        let mut lifetimes = after_errors(&[2, 2], false);
+        lifetimes.add_error(3050, Some(3000));
+        assert!(!lifetimes.has_never_started(0));
+    }
+
+    #[test]
+    fn start_that_a_fault_only_delays_has_still_failed() {
+        let mut lifetimes = after_errors(&[2, 2], false);
+        lifetimes.add_error(1500, Some(0));
+        assert!(lifetimes.has_never_started(0));
     }
 }

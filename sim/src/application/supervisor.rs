@@ -55,8 +55,8 @@ struct Running {
     is_paused: bool,
     /// Number of steps so far.
     age: u64,
-    /// Whether any fault was active during one of them.
-    has_met_fault: bool,
+    /// Number of steps before any fault was active, once one was.
+    first_fault: Option<u64>,
 }
 
 impl Supervisor {
@@ -97,14 +97,8 @@ impl Supervisor {
         let host =
             Host::new(Arc::clone(&self.context), Arc::clone(&self.kernel), self.config.clone(), self.seed());
         let process = Process::start(self.lane(), &self.context, self.seed(), program(host.clone()));
-        self.running = Some(Running {
-            process,
-            host,
-            terminating: None,
-            is_paused: false,
-            age: 0,
-            has_met_fault: false,
-        });
+        self.running =
+            Some(Running { process, host, terminating: None, is_paused: false, age: 0, first_fault: None });
     }
 
     /// Runs the process for a millisecond, in which some fault is active if `has_fault`.
@@ -112,8 +106,10 @@ impl Supervisor {
         let Some(running) = &mut self.running else { return };
         running.is_paused = false;
         running.terminating = running.terminating.map(|steps| steps + 1);
+        if has_fault {
+            running.first_fault.get_or_insert(running.age);
+        }
         running.age += 1;
-        running.has_met_fault |= has_fault;
         let exit = running.process.step(now);
         if self.pending_crash.is_some() && self.journal.is_interrupted() {
             self.complete_crash();
@@ -129,7 +125,7 @@ impl Supervisor {
             Some(Exit::Error(error)) => {
                 // A node that has halted has run.
                 if running.host.halt().is_none() {
-                    self.lifetimes.add_error(running.age, running.has_met_fault);
+                    self.lifetimes.add_error(running.age, running.first_fault);
                 }
                 self.exit(now, &format!("the process exits with an error: {error}"));
                 self.journal.count(|tally| tally.observe(&error));
@@ -150,7 +146,7 @@ impl Supervisor {
     /// Lets a millisecond pass in which the process does not run.
     pub(super) fn skip(&mut self) {
         let Some(running) = &mut self.running else { return };
-        running.has_met_fault = true;
+        running.first_fault.get_or_insert(running.age);
         if !core::mem::replace(&mut running.is_paused, true) {
             self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
             lock(&self.context.site.node_faults).count_effect(self.kernel.id, FaultKind::Pause);
@@ -233,7 +229,7 @@ impl Supervisor {
             Some(None) => {
                 if let Some(at) = self.kernel.idle_since(self.journal.now()) {
                     let at = seconds(at);
-                    lines.push(format!("Since {at}, {host} has not written to a socket, a file or a resource."));
+                    lines.push(format!("Since {at}, {host} has made no `Resource::call`, and no write with `net` or `fs`."));
                 }
             }
             None => lines.push(format!("The process of {host} is down.")),

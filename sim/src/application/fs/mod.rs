@@ -5,7 +5,7 @@
 //!
 //! | Fault | Effect |
 //! |---|---|
-//! | a crash | Everything that was written survives, but destructors write nothing, so a `BufWriter` is not flushed. |
+//! | a crash | Everything that was written survives, but destructors write nothing, so a `BufWriter` is not flushed. To them, open files are empty. |
 //! | a power loss | Writes since the last `sync_all` of their file are lost, torn or reordered. Files and directories that were created, renamed or removed since the last `sync_all` of a directory may revert. |
 //! | a full disk | Each change fails with `StorageFull`. That includes a removal, as on a copy-on-write file system. |
 //! | a failed sync | `sync_all` fails once. As on Linux, the next one succeeds without writing the lost data. |

@@ -146,7 +146,7 @@ fn missed_deadline_names_the_wait_and_the_state_of_the_hosts() {
         "node 2 is isolated",
         "of host 1, the last error was at ",
         " s: no license",
-        "(worker) has not written to a socket",
+        "(worker) has made no `Resource::call`",
     ];
     assert_says(&failure.expect_err("it waits for ever"), &parts);
 }
