@@ -33,4 +33,6 @@ mod supervision;
 mod support;
 mod swim;
 mod tcp_client;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod waiting;

@@ -24,6 +24,7 @@ mod bench;
 mod certs;
 mod check;
 mod cluster;
+mod confirm;
 mod demo;
 mod events;
 mod file;

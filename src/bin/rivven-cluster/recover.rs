@@ -1,6 +1,5 @@
 //! `recover`: continues a cluster with one node after the permanent loss of its quorum.
 
-use std::io::{BufRead, Write};
 use std::path::PathBuf;
 
 use rivven_cluster::config::NodeFile;
@@ -8,6 +7,7 @@ use rivven_cluster::driver::{Clock as _, Owner, SegmentStorage, Storage, SystemF
 use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
+use crate::confirm::is_confirmed;
 use crate::offline::check_whole;
 use crate::output::Failure;
 
@@ -156,13 +156,4 @@ pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result
         println!("{advice}");
     }
     Ok(())
-}
-
-/// Asks the operator to type the name of the cluster or topic, as a confirmation.
-pub fn is_confirmed(what: &str, name: &str) -> Result<bool, Failure> {
-    print!("Type the name of the {what} to continue: ");
-    std::io::stdout().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    Ok(answer.trim() == name)
 }

@@ -15,8 +15,9 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::system_entropy;
 
+use crate::confirm::is_confirmed;
 use crate::output::Failure;
-use crate::recover::{NEXT, explain, is_confirmed};
+use crate::recover::{NEXT, explain};
 use crate::{file, join, values};
 
 /// Restore a backup as a new single-voter cluster.

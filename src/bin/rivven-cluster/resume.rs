@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::Storage as _;
 
+use crate::confirm::is_confirmed;
 use crate::output::Failure;
-use crate::recover::{is_confirmed, open_to_write};
+use crate::recover::open_to_write;
 
 /// Undo the halt of a node that a recovered or restored cluster has superseded.
 ///

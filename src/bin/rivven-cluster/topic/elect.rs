@@ -7,8 +7,8 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::quic::{Client, Ordered};
 
 use crate::access::{Access, id, ids};
+use crate::confirm::is_confirmed;
 use crate::output::Failure;
-use crate::recover::is_confirmed;
 
 /// Options that select the partitions and their new leader.
 #[derive(clap::Args)]

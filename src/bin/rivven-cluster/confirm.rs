@@ -1,0 +1,50 @@
+//! Asks the operator before a command destroys something.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+
+use rustix::process::getpgrp;
+use rustix::termios::tcgetpgrp;
+
+use crate::output::Failure;
+
+/// The option of a command that asks only on a terminal.
+#[derive(clap::Args)]
+pub struct Confirmation {
+    /// Do not ask for confirmation. Without a terminal, the command never asks.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Confirmation {
+    /// Returns whether [`ask`](Self::ask) will ask. Only then does a command need to find out what it would destroy.
+    pub fn is_needed(&self) -> bool {
+        // A background job would be stopped when it reads from its terminal.
+        let is_in_background = tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp());
+        !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal() && !is_in_background
+    }
+
+    /// On a terminal, says what will be lost, and fails unless the operator agrees.
+    pub fn ask(&self, loss: &str) -> Result<(), Failure> {
+        if !self.is_needed() {
+            return Ok(());
+        }
+        crate::output::complain(format_args!("{loss}\nContinue? [y/N] "));
+        match answer()?.to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Failure("cancelled; nothing has changed".to_owned())),
+        }
+    }
+}
+
+/// Asks the operator to type the name of the cluster or topic, even without a terminal.
+pub fn is_confirmed(what: &str, name: &str) -> Result<bool, Failure> {
+    print!("Type the name of the {what} to continue: ");
+    io::stdout().flush()?;
+    Ok(answer()? == name)
+}
+
+fn answer() -> io::Result<String> {
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line)?;
+    Ok(line.trim().to_owned())
+}
