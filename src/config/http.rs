@@ -13,6 +13,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::exporter::Exporter;
 use crate::driver::{Handle, meter};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health};
@@ -25,7 +26,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use socket2::Type;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
@@ -49,18 +49,18 @@ const TEXT: &str = "text/plain; charset=utf-8";
 pub(super) struct Port {
     listener: TcpListener,
     /// `None` if the application collects the metrics.
-    metrics: Option<PrometheusHandle>,
+    metrics: Option<Exporter>,
 }
 
 impl Port {
     /// Listens, and collects the metrics of this process from now on, unless the application does.
     pub(super) fn open(address: SocketAddr) -> io::Result<Port> {
-        static METRICS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+        static METRICS: OnceLock<Option<Exporter>> = OnceLock::new();
         let listener = bind_socket(address, Type::STREAM)?;
         listener.listen(BACKLOG)?;
         let listener = TcpListener::from(listener);
         listener.set_nonblocking(true)?;
-        let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
+        let metrics = METRICS.get_or_init(Exporter::install).clone();
         meter::describe();
         Ok(Port { listener, metrics })
     }
@@ -113,7 +113,7 @@ impl Port {
 async fn answer(
     request: Request<Incoming>,
     node: &Handle,
-    metrics: Option<&PrometheusHandle>,
+    metrics: Option<&Exporter>,
 ) -> Result<Response<Full<Bytes>>, !> {
     let probe = |checked: Result<(), String>| match checked {
         Ok(()) => (StatusCode::OK, TEXT, "OK\n".to_owned()),

@@ -18,6 +18,7 @@ mod defaults;
 mod directive;
 mod edit;
 mod effective;
+mod exporter;
 mod file;
 mod folder;
 mod founding;

@@ -10,15 +10,15 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::audit::AuditLog;
+use super::callers::Callers;
 use super::demand::Demand;
 use super::handle::reject;
 use super::observed::ObservedNode;
 use super::storage_thread::OperationKind;
 use super::timer::{Due, Timer};
 use super::workers::Workers;
-use super::{Clock, DriverError, Inbound, ReplyTo, Transport};
-use crate::base::id::{NodeId, PeerName, RequestId};
-use crate::base::sorted_map::SortedMap;
+use super::{Clock, DriverError, Inbound, Transport};
+use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
 use crate::node::{Input, Lane, Message, NodeInput, NodeOutput, Peer};
 
@@ -38,8 +38,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     clock: C,
     /// Time that the observer gets with an output: that of the drain, or of an input during it.
     observed_at: Instant,
-    callers: SortedMap<RequestId, ReplyTo>,
-    last_request: RequestId,
+    callers: Callers,
     /// Configured peers that the node has yet to ask for. A transport dials these by itself.
     predialed: BTreeSet<PeerName>,
     audit: AuditLog,
@@ -82,14 +81,19 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             inbox,
             inputs: mpsc::channel(1).1,
             observed_at: clock.now(),
+            callers: Callers::new(clock.now()),
             clock,
-            callers: SortedMap::new(),
-            last_request: RequestId::default(),
             audit: AuditLog::default(),
             demand: Demand::default(),
             is_shutting_down: false,
             finish: Some(Self::release_and_report),
         }
+    }
+
+    /// Sets the source of the vitals that depend on the node's directory and transport.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn describe_host(&mut self, describe: super::callers::DescribeHost) {
+        self.callers.describe_host = Some(describe);
     }
 
     /// See [`Driver::run_until`](super::Driver::run_until).
@@ -144,7 +148,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
-                result = self.workers.next_result() => self.handle(result)?,
+                result = self.workers.next_result() => self.complete(result)?,
                 inbound = next(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.receive(inbound)?;
@@ -171,9 +175,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             match inbound {
                 Inbound::Input(input) => self.handle(input)?,
                 Inbound::Request { from, request, reply_to } => {
-                    self.last_request = self.last_request.next();
-                    self.callers.insert(self.last_request, reply_to);
-                    self.handle(Input::Request { id: self.last_request, from, request })?;
+                    let now = self.clock.now();
+                    let id = self.callers.admit(now, from, &request, reply_to);
+                    self.handle_at(now, Input::Request { id, from, request }.into())?;
                 }
                 Inbound::Shutdown => {
                     tracing::info!("the node is shutting down");
@@ -185,9 +189,22 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         Ok(())
     }
 
-    fn handle(&mut self, input: impl Into<NodeInput>) -> Result<(), DriverError> {
-        self.observed_at = self.clock.now();
-        catch_panic(|| self.node.handle(self.observed_at, input.into(), &mut self.demand))
+    /// Passes the result of a worker to the node.
+    fn complete(&mut self, result: NodeInput) -> Result<(), DriverError> {
+        let now = self.clock.now();
+        if let Some(Input::Written(_)) = result.observed() {
+            self.callers.note_written(now);
+        }
+        self.handle_at(now, result)
+    }
+
+    fn handle(&mut self, input: Input) -> Result<(), DriverError> {
+        self.handle_at(self.clock.now(), input.into())
+    }
+
+    fn handle_at(&mut self, now: Instant, input: NodeInput) -> Result<(), DriverError> {
+        self.observed_at = now;
+        catch_panic(|| self.node.handle(now, input, &mut self.demand))
     }
 
     /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
@@ -213,19 +230,25 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
                 Some(NodeOutput::Lineage(lineage)) => self.transport.set_lineage(lineage),
                 Some(NodeOutput::Reply { id, reply }) => {
-                    if let Some(reply_to) = self.callers.remove(&id) {
-                        reply_to(reply.into());
-                    }
+                    self.callers.reply(self.observed_at, id, reply.into(), &*self.node, || self.clock.wall());
                 }
                 Some(NodeOutput::Store(task)) => {
                     let kind = self.demand.kind_of(&task);
+                    if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
+                        self.callers.note_write_began(self.observed_at);
+                    }
                     self.workers.start_task(task, kind);
                 }
                 Some(NodeOutput::Job(job)) => self.workers.start_job(job),
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
-                Some(NodeOutput::Event(event)) => self.node.log(&event, &self.audit),
+                Some(NodeOutput::Event(event)) => {
+                    self.callers.note_event(self.observed_at, self.node.config().id, &event);
+                    self.node.log(&event, &self.audit);
+                }
                 Some(NodeOutput::Settled) => {
-                    self.node.observe_settled(self.clock.now());
+                    let now = self.clock.now();
+                    self.callers.note_settled(now, &mut *self.node);
+                    self.node.observe_settled(now);
                     if let Some(peer) = undelivered.pop_first() {
                         self.handle(Input::Unreachable(peer))?;
                     }

@@ -50,6 +50,9 @@ pub struct Handle {
     #[cfg(feature = "quic-base")]
     stamp: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
+    /// The certificates of the connected callers.
+    #[cfg(feature = "quic-base")]
+    pub(crate) expiries: super::expiries::Expiries,
 }
 
 /// Creates the queue to a node's task.
@@ -66,6 +69,8 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
         #[cfg(feature = "quic-base")]
         stamp: Arc::default(),
         audit: Arc::default(),
+        #[cfg(feature = "quic-base")]
+        expiries: super::expiries::Expiries::default(),
     };
     (handle, receiver)
 }

@@ -13,11 +13,11 @@ use crate::application::state_machine::StateMachine;
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::node::{Event, Health, LinkState, MachineStatus, Node, Output, Problem, Status};
+use crate::node::{Event, Health, Input, LinkState, MachineStatus, Message, Node, Output, Problem, Status};
 use crate::partition::metadata::Metadata;
 use crate::partition::replicas::Replicas;
 use crate::partition::spread::Racks;
-use crate::raft::{Refusal, Role};
+use crate::raft::{Body, Refusal, Role, SoftState};
 use crate::swim::{self, State, Swim};
 
 /// Interval at which the metrics are updated.
@@ -32,14 +32,20 @@ const LABELED: [&str; 4] = ["rivven_links", "rivven_problems", "rivven_members",
 /// All states of a member in SWIM.
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
+/// The upper bounds of the buckets of all histograms, in seconds. Pass them to an exporter that needs buckets.
+pub const BUCKETS: &[f64] =
+    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
 /// The manual's page of metrics, whose tables are the source of the descriptions.
 const TABLE: &str = include_str!("../../docs/reference/metrics.md");
 
 /// Registers the descriptions of all metrics. Call this once, after installing an exporter.
 pub fn describe() {
-    for Metric { name, is_counter, meaning, .. } in list() {
+    for Metric { name, is_counter, is_histogram, meaning, .. } in list() {
         if is_counter {
             metrics::describe_counter!(name, meaning);
+        } else if is_histogram {
+            metrics::describe_histogram!(name, meaning);
         } else {
             metrics::describe_gauge!(name, meaning);
         }
@@ -52,8 +58,10 @@ pub fn describe() {
 pub struct Metric {
     /// Name of the metric.
     pub name: &'static str,
-    /// Whether the metric is a counter. Otherwise it is a gauge.
+    /// Whether the metric is a counter.
     pub is_counter: bool,
+    /// Whether it is a histogram. A metric that is neither is a gauge.
+    pub is_histogram: bool,
     /// Help text of the metric.
     pub meaning: &'static str,
     /// Heading under which the manual lists the metric.
@@ -69,8 +77,13 @@ pub fn list() -> Vec<Metric> {
         let cells = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |"));
         let mut cells = cells.into_iter().flat_map(|cells| cells.splitn(3, " | "));
         if let (Some(name), Some(kind), Some(meaning)) = (cells.next(), cells.next(), cells.next()) {
-            let (name, is_counter) = (name.trim_end_matches('`'), kind == "counter");
-            metrics.push(Metric { name, is_counter, meaning, section });
+            metrics.push(Metric {
+                name: name.trim_end_matches('`'),
+                is_counter: kind == "counter",
+                is_histogram: kind == "histogram",
+                meaning,
+                section,
+            });
         }
     }
     metrics
@@ -83,13 +96,21 @@ pub struct Meter {
     /// Whether the node had halted or left at the last update.
     had_ended: bool,
     has_gossip: bool,
+    /// Whether a leader has asked this node to take over, and that election is not decided yet.
+    is_successor: bool,
     /// The node's totals at the last update, in the order in which they are exported.
     totals: [u64; TOTALS_MAX],
 }
 
 impl Default for Meter {
     fn default() -> Meter {
-        Meter { next: None, had_ended: false, has_gossip: false, totals: [0; TOTALS_MAX] }
+        Meter {
+            next: None,
+            had_ended: false,
+            has_gossip: false,
+            is_successor: false,
+            totals: [0; TOTALS_MAX],
+        }
     }
 }
 
@@ -105,9 +126,15 @@ impl Totals<'_> {
 }
 
 impl<S: StateMachine> Observer<S> for Meter {
+    fn input(&mut self, _now: Instant, input: &Input) {
+        if let Input::Message { message: Message::Raft(message), .. } = input {
+            self.is_successor |= matches!(message.body, Body::TimeoutNow);
+        }
+    }
+
     fn output(&mut self, _now: Instant, output: &Output) {
         if let Output::Event(event) = output {
-            count_event(event);
+            self.count_event(event);
         }
     }
 
@@ -129,16 +156,26 @@ impl<S: StateMachine> Observer<S> for Meter {
     }
 }
 
-fn count_event(event: &Event) {
-    if matches!(event, Event::Alarm { .. }) {
-        counter!("rivven_alarms_total").increment(1);
-    } else if matches!(event, Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) {
-        counter!("rivven_duplicate_ids_total").increment(1);
+impl Meter {
+    fn count_event(&mut self, event: &Event) {
+        if matches!(event, Event::Alarm { .. }) {
+            counter!("rivven_alarms_total").increment(1);
+        } else if matches!(event, Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) {
+            counter!("rivven_duplicate_ids_total").increment(1);
+        } else if matches!(event, Event::Resigning { .. }) {
+            counter!("rivven_resignations_total").increment(1);
+        } else if let Event::Standing(SoftState { role, leader: Some(_), .. }) = event {
+            let was_successor = core::mem::take(&mut self.is_successor);
+            if *role == Role::Leader && !was_successor {
+                counter!("rivven_failovers_total").increment(1);
+            }
+        }
     }
 }
 
 fn reset_gauges(has_gossip: bool) {
-    for metric in list().iter().filter(|metric| !metric.is_counter && !LABELED.contains(&metric.name)) {
+    let gauges = list().into_iter().filter(|metric| !metric.is_counter && !metric.is_histogram);
+    for metric in gauges.filter(|metric| !LABELED.contains(&metric.name)) {
         gauge!(metric.name).set(0);
     }
     for state in ["up", "down"] {
@@ -157,7 +194,9 @@ fn export_zeros() {
     counter!("rivven_alarms_total").increment(0);
     counter!("rivven_damage_found_total").increment(0);
     counter!("rivven_duplicate_ids_total").increment(0);
+    counter!("rivven_failovers_total").increment(0);
     counter!("rivven_requests_denied_total").increment(0);
+    counter!("rivven_resignations_total").increment(0);
 }
 
 fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {

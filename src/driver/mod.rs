@@ -30,13 +30,17 @@
 //! | `NodeMachine::start` | The whole event loop |
 
 pub(crate) mod audit;
+pub(crate) mod callers;
 mod clock;
 mod demand;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod event_loop;
 mod executor;
+#[cfg(feature = "quic-base")]
+mod expiries;
 mod handle;
+mod latency;
 mod log;
 pub mod meter;
 pub(crate) mod observed;

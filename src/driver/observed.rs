@@ -7,13 +7,15 @@ use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{Config, Event, NodeInput, NodeJob, NodeMachine, NodeOutput, StoreTask};
+use crate::node::{Config, Event, NodeInput, NodeJob, NodeMachine, NodeOutput, RequestTiming, StoreTask};
 
 /// The methods of [`NodeMachine`] and [`Observer`] that the event loop calls.
 pub(crate) trait ObservedNode {
     fn config(&self) -> &Config;
     fn policy(&self) -> &Policy;
     fn deadline(&self) -> Option<Instant>;
+    fn accepts_only_deletions(&self) -> bool;
+    fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming));
     fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand);
     fn handle_timeout(&mut self, now: Instant);
     fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput>;
@@ -59,6 +61,14 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
 
     fn deadline(&self) -> Option<Instant> {
         self.node().deadline()
+    }
+
+    fn accepts_only_deletions(&self) -> bool {
+        self.node().accepts_only_deletions()
+    }
+
+    fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming)) {
+        self.parts().0.drain_timings(report);
     }
 
     fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand) {

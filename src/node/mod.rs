@@ -105,7 +105,7 @@ pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, Problem,
     RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
-    Unfitness, WriteBatch,
+    Unfitness, Vitals, WriteBatch,
 };
 #[cfg(feature = "quic-base")]
 pub(crate) use self::divergence::fingerprint::Fingerprint;
@@ -118,6 +118,7 @@ pub use self::interface::output::NodeOutput;
 pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
 pub use self::interface::store_task::StoreTask;
 pub use self::interface::tidying::StoreMaintenance;
+pub use self::interface::timing::RequestTiming;
 #[cfg(feature = "driver-core")]
 pub(crate) use self::interface::{
     job::JobWork, store_guard::StoreGuard, store_task::StoreOperation, tidying::IDLE_TIME,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::problem::Problem;
 use super::status::NotReady;
 use super::unfitness::Unfitness;
+use super::vitals::Vitals;
 use crate::application::state_machine::DatabaseUsage;
 use crate::base::id::LogIndex;
 use crate::cluster_state::enrollment::PendingJoin;
@@ -56,6 +57,8 @@ pub struct Health {
     pub lineage: Option<Lineage>,
     /// For a state on disk, its space and its readers.
     pub database: Option<DatabaseUsage>,
+    /// What the node's driver has measured. This is `None` before release 0.1.5, and for a node with a custom driver.
+    pub vitals: Option<Vitals>,
 }
 
 /// What a node has verified and repaired since it started.
@@ -80,7 +83,7 @@ pub struct Integrity {
 }
 
 impl Health {
-    /// Describes the conditions of the state and the records that need an operator.
+    /// Describes the conditions of the state, the records and the disk that need an operator.
     #[must_use]
     pub fn alarms(&self) -> Vec<String> {
         let bytes = self.is_state_near_limit.then_some(self.state_bytes);
@@ -99,6 +102,10 @@ impl Health {
                 "{count} batches of records are damaged, and no replica has supplied them yet; check the disk"
             )
         });
-        large.into_iter().chain(unreadable).chain(damaged).collect()
+        let is_full = self.vitals.as_ref().is_some_and(|vitals| vitals.is_disk_full);
+        let full = is_full.then(|| {
+            "the disk is full, so the node accepts only deletions; delete data, or add space".to_owned()
+        });
+        large.into_iter().chain(unreadable).chain(damaged).chain(full).collect()
     }
 }

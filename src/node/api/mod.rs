@@ -15,6 +15,7 @@ pub(super) mod start_options;
 pub(super) mod stats;
 mod status;
 mod unfitness;
+mod vitals;
 
 pub use self::health::{Health, Integrity};
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
@@ -28,6 +29,7 @@ pub use self::status::{
     RaftStatus, StateMachineFailure, Status,
 };
 pub use self::unfitness::Unfitness;
+pub use self::vitals::Vitals;
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec;
-use crate::node::{Health, Problem};
+use crate::node::{Health, Problem, Vitals};
 #[cfg(any(test, feature = "storage"))]
 use crate::{
     base::id::LogIndex,
@@ -50,7 +50,11 @@ impl Health {
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
         let fields = fields.with(&problems).with(&self.write_time).with(&self.pending_joins);
         let fields = fields.with(&self.integrity).with(&self.unfitness).with(&self.priority);
-        fields.with(&self.lineage).with(&self.database)
+        let fields = fields.with(&self.lineage).with(&self.database);
+        match &self.vitals {
+            Some(vitals) => fields.with(&vitals.to_fields()),
+            None => fields,
+        }
     }
 
     #[cfg(any(test, feature = "storage"))]
@@ -74,7 +78,62 @@ impl Health {
             priority: fields.field(13).unwrap_or_default(),
             lineage: fields.field(14).unwrap_or_default(),
             database: fields.field(15).unwrap_or_default(),
+            vitals: fields.field(16).and_then(|fields| Vitals::from_fields(&fields)),
         })
+    }
+}
+
+impl Vitals {
+    fn to_fields(&self) -> Fields {
+        Fields::default()
+            .with(&self.release)
+            .with(&self.wall_clock)
+            .with(&self.requests_per_second)
+            .with(&self.commit_p99)
+            .with(&self.read_p99)
+            .with(&self.produce_p99)
+            .with(&self.sync_p99)
+            .with(&self.disk_used_bytes)
+            .with(&self.disk_free_bytes)
+            .with(&self.is_disk_full)
+            .with(&self.certificate_expires)
+            .with(&self.certificate_error)
+            .with(&self.caller_expires)
+            .with(&self.duplicate_id)
+            .with(&self.raft_violation)
+    }
+
+    #[cfg(any(test, feature = "storage"))]
+    fn from_fields(fields: &Fields) -> Option<Vitals> {
+        Some(Vitals {
+            release: fields.field(0)?,
+            wall_clock: fields.field(1)?,
+            requests_per_second: fields.field(2)?,
+            commit_p99: fields.field(3)?,
+            read_p99: fields.field(4)?,
+            produce_p99: fields.field(5)?,
+            sync_p99: fields.field(6)?,
+            disk_used_bytes: fields.field(7)?,
+            disk_free_bytes: fields.field(8)?,
+            is_disk_full: fields.field(9)?,
+            certificate_expires: fields.field(10)?,
+            certificate_error: fields.field(11)?,
+            caller_expires: fields.field(12)?,
+            duplicate_id: fields.field(13)?,
+            raft_violation: fields.field(14)?,
+        })
+    }
+}
+
+#[cfg(feature = "driver-core")]
+impl Reply {
+    /// Adds the vitals to the reply to a request for the health.
+    pub(crate) fn add_vitals(&mut self, vitals: &Vitals) {
+        if let Some((status, fields)) = self.node_answer::<(MachineStatus, Fields)>()
+            && let Reply::Answer { answer, .. } = self
+        {
+            *answer = super::envelope::encode(&(status, fields.with(&vitals.to_fields())));
+        }
     }
 }
 
@@ -111,6 +170,15 @@ mod tests {
             priority: 3,
             lineage: "ab.1.2".parse().ok(),
             database: Some(Default::default()),
+            vitals: Some(Vitals {
+                release: "0.1.5".to_owned(),
+                wall_clock: Some(1),
+                commit_p99: Some(Duration::from_secs(2)),
+                sync_p99: Some(Duration::from_secs(3)),
+                disk_free_bytes: Some(4),
+                caller_expires: Some(("shop.client".to_owned(), 5)),
+                ..Vitals::default()
+            }),
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

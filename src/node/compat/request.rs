@@ -7,6 +7,8 @@ use super::exchange;
 use crate::application::access::Change;
 use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::node::Request;
+#[cfg(feature = "driver-core")]
+use crate::node::protocol::request::Purpose;
 use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
 
 impl From<Request> for RemoteRequest {
@@ -114,6 +116,33 @@ impl Request {
     /// Returns the request whose bytes [`NodeRequest::encode`] has returned.
     pub(crate) fn of_encoded(bytes: Bytes) -> Request {
         Request::QueryStale { query: bytes }
+    }
+
+    /// Classifies the request without decoding its data.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn purpose(&self) -> Purpose {
+        match self {
+            Request::Propose(_) => Purpose::Command,
+            Request::Query { .. } => Purpose::Read,
+            Request::QueryStale { query } if envelope::is_envelope(query) && !self.is_of_records() => {
+                if matches!(Tagged::decode(query), Some(Tagged::Health)) {
+                    Purpose::Health
+                } else {
+                    Purpose::Management
+                }
+            }
+            Request::QueryStale { .. } | Request::Ask { .. } => Purpose::OtherData,
+            Request::Status
+            | Request::Entries { .. }
+            | Request::Members
+            | Request::AddMember { .. }
+            | Request::ChangeMembers(_)
+            | Request::HandOver { .. }
+            | Request::Metadata
+            | Request::FollowMetadata { .. }
+            | Request::Explain { .. }
+            | Request::Record => Purpose::Management,
+        }
     }
 
     /// Returns whether this request asks for a part of a backup.

@@ -153,6 +153,7 @@ fn replies_keep_their_bytes() {
         priority: 0,
         lineage: None,
         database: None,
+        vitals: None,
     };
     // The health has gained fields at its end, which a release skips.
     let fields = |reply: &Reply| reply.node_answer::<(MachineStatus, Vec<Vec<u8>>)>().unwrap().1;

@@ -27,6 +27,7 @@ impl Core<'_> {
             priority: self.state.leadership.priority,
             lineage: self.cx.cluster_state.lineage(),
             database: self.cx.is_on_disk.then_some(self.cx.database.resources.usage),
+            vitals: None,
         }
     }
 

@@ -8,6 +8,7 @@ use super::job::NodeJob;
 use super::output::NodeOutput;
 use super::store_task::{StoreOperation, StoreTask};
 use super::tidying::StoreMaintenance;
+use super::timing::RequestTiming;
 use crate::application::state_machine::StateMachine;
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
@@ -188,6 +189,21 @@ impl<S: StateMachine> NodeMachine<S> {
         let work = self.node.core_mut().release_state_machine();
         let job = work.map(|work| self.duties.background(self.node.core(), work));
         (self.finish(), job)
+    }
+
+    /// Reports what a driver needs in order to measure latencies, as far as it has happened since the last call.
+    ///
+    /// Call this after each [`NodeOutput::Settled`], or never: the node keeps these facts only after the first call.
+    pub fn drain_timings(&mut self, mut report: impl FnMut(RequestTiming)) {
+        let state = &mut self.node.core_mut().state;
+        for id in state.waiting_queries.drain_new() {
+            report(RequestTiming::QueryWaits(id));
+        }
+        if let Some(replicas) = &mut state.replica_host.replicas {
+            for arrived in replicas.drain_arrivals() {
+                report(RequestTiming::BatchAnswered(arrived));
+            }
+        }
     }
 
     /// Returns the configuration with which the node was started.

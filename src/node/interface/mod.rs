@@ -30,6 +30,7 @@ pub(super) mod storage;
 pub(super) mod store_guard;
 pub(super) mod store_task;
 pub(super) mod tidying;
+pub(super) mod timing;
 mod watchdog;
 
 #[cfg(test)]

@@ -68,6 +68,19 @@ pub(crate) enum Direction {
     Read,
 }
 
+/// What a request is for, as far as a driver measures it.
+#[cfg(feature = "driver-core")]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Purpose {
+    Command,
+    /// A linearizable query.
+    Read,
+    /// A stale query, or a request for records.
+    OtherData,
+    Health,
+    Management,
+}
+
 /// A request to the node itself, not to its state machine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum NodeRequest {

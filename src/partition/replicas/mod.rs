@@ -63,6 +63,7 @@
 //! | `due` | sets of timers |
 //! | `wall` | a wall clock that ignores brief jumps |
 
+mod arrivals;
 mod consuming;
 mod deleting;
 mod due;
@@ -170,6 +171,8 @@ pub struct Replicas {
     newest: WallSeconds,
     /// Number of waiting producers.
     producers: usize,
+    #[serde(skip)]
+    arrivals: arrivals::Arrivals,
     proposals: Vec<Alteration>,
     outputs: VecDeque<Action>,
 }
@@ -212,6 +215,7 @@ impl Replicas {
             wall: None,
             newest,
             producers: 0,
+            arrivals: arrivals::Arrivals::default(),
             proposals: Vec::new(),
             outputs: VecDeque::new(),
         }

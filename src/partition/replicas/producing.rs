@@ -161,6 +161,7 @@ impl Replicas {
             self.reply(request, Ok(Answer::Produced { first: None }));
         } else {
             self.producers += 1;
+            self.arrivals.begin(request, now);
         }
         self.carry_out(id);
         Ok(())
@@ -204,8 +205,14 @@ impl Replicas {
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }
 
+    /// Returns the arrival times of the batches that were answered since the last call.
+    pub(crate) fn drain_arrivals(&mut self) -> impl Iterator<Item = Instant> {
+        self.arrivals.drain()
+    }
+
     pub(super) fn reply_to_producer(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {
         self.producers -= 1;
+        self.arrivals.end(request);
         let answer = result.map(|first| Answer::Produced { first: Some(first) });
         self.reply(request, answer.map_err(PartitionRequestError::from));
     }

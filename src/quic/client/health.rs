@@ -5,17 +5,22 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
-use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem, Rejection};
+use crate::node::{
+    Health, LinkState, MachineStatus, MemberStatus, Members, Part, PendingJoin, Problem, Rejection, Status,
+    Vitals,
+};
 use crate::partition::metadata::Metadata;
 use crate::partition::spread::{Crowding, Racks};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Difference between the wall clocks of two members from which a cluster is unhealthy, in seconds.
+const CLOCK_SKEW_MAX: u64 = 300;
 
 /// The health of a cluster, as returned by [`Client::cluster_health`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -35,6 +40,11 @@ pub struct ClusterHealth {
     pub crowded: Vec<CrowdedPartition>,
     /// The members that are suspended because of a damaged disk, and have not been readmitted.
     pub suspended: Vec<NodeId>,
+    /// The number of nodes that can fail now, whichever they are, without costing the quorum or the `min_in_sync` of a partition.
+    pub tolerated_failures: usize,
+    /// The topics and their placement, or `None` without a leader.
+    #[serde(skip)]
+    pub metadata: Option<Metadata>,
 }
 
 /// A partition with more replicas in one rack than the active nodes make necessary.
@@ -69,6 +79,17 @@ pub struct MemberHealth {
     pub alarms: Vec<String>,
     /// Why it must not be stopped now, or `None` if the cluster can spare it.
     pub stop_obstacle: Option<StopObstacle>,
+    /// The number of committed entries that it has not applied. If it does not answer, those that the leader knows it to lack.
+    pub lag: Option<u64>,
+    /// Its answer to [`Client::status`], or `None` if it does not answer.
+    #[serde(skip)]
+    pub status: Option<Status>,
+    /// Its answer to [`Client::state_machine_status`].
+    #[serde(skip)]
+    pub machine: Option<MachineStatus>,
+    /// Its answer to [`Client::health`]. The wall clock in the vitals is advanced to the end of the whole call.
+    #[serde(skip)]
+    pub health: Option<Health>,
 }
 
 /// The reason why a cluster cannot spare a node.
@@ -111,6 +132,8 @@ struct View {
     reached: BTreeSet<NodeId>,
     /// The voters, if it has applied every entry that it knows to be committed.
     voters: Option<Vec<NodeId>>,
+    /// Time at which its health has arrived.
+    answered_at: Option<Instant>,
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
@@ -118,6 +141,9 @@ type Ready = SortedMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
     /// Returns whether there is a leader, all members are present, ready and report nothing, and no partition is under-replicated.
+    ///
+    /// The clocks of the members must also [agree](Self::has_clock_skew). Pending joins do not count: see
+    /// [`tolerated_failures`](Self::tolerated_failures).
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_well =
@@ -126,6 +152,29 @@ impl ClusterHealth {
             && self.members.iter().all(is_well)
             && self.suspended.is_empty()
             && self.leaderless + self.under_replicated == 0
+            && !self.has_clock_skew()
+    }
+
+    /// Returns whether the wall clocks of two members differ by five minutes or more, so that they disagree about certificates.
+    #[must_use]
+    pub fn has_clock_skew(&self) -> bool {
+        let clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
+        clocks().max().zip(clocks().min()).is_some_and(|(most, least)| most - least >= CLOCK_SKEW_MAX)
+    }
+}
+
+impl MemberHealth {
+    /// Returns the release, the load and the host of the member, if it has reported them.
+    #[must_use]
+    pub fn vitals(&self) -> Option<&Vitals> {
+        self.health.as_ref()?.vitals.as_ref()
+    }
+
+    fn advance_clock(&mut self, time: Duration) {
+        let vitals = self.health.as_mut().and_then(|health| health.vitals.as_mut());
+        if let Some(clock) = vitals.and_then(|vitals| vitals.wall_clock.as_mut()) {
+            *clock = clock.saturating_add(time.as_secs());
+        }
     }
 }
 
@@ -154,7 +203,9 @@ impl Client {
         let leader = listed.leader.filter(|_| metadata.is_some());
         let (mut members, mut pending_joins, mut ready) = (Vec::new(), Vec::new(), Ready::new());
         let mut is_list_current = false;
+        let mut answer_times = Vec::new();
         for (member, view) in answers {
+            answer_times.push(view.answered_at);
             if Some(member.node) == listed.leader {
                 pending_joins = view.pending_joins;
                 is_list_current = view.voters == Some(voters_of(&listed));
@@ -174,6 +225,15 @@ impl Client {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
         }
+        for (member, answered_at) in members.iter_mut().zip(answer_times) {
+            member.advance_clock(answered_at.map(|at| at.elapsed()).unwrap_or_default());
+        }
+        set_lags(&mut members, &listed);
+        let can_spare_any = members.iter().all(|member| member.stop_obstacle.is_none());
+        let tolerated_failures = match &metadata {
+            Some(metadata) if can_spare_any => spare_nodes(&ready, &listed, metadata).max(1),
+            Some(_) | None => 0,
+        };
         let (under_replicated, crowded) = metadata.as_ref().map(examine_partitions).unwrap_or_default();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
         Ok(ClusterHealth {
@@ -184,6 +244,8 @@ impl Client {
             under_replicated,
             crowded,
             suspended: listed.suspended,
+            tolerated_failures,
+            metadata,
         })
     }
 
@@ -197,8 +259,19 @@ impl Client {
 
     async fn examine(&self, member: MemberStatus) -> (MemberHealth, View) {
         let MemberStatus { node, part, address, .. } = member;
-        let (not_ready, problems, alarms, stop_obstacle) = Default::default();
-        let mut found = MemberHealth { node, part, address, not_ready, problems, alarms, stop_obstacle };
+        let mut found = MemberHealth {
+            node,
+            part,
+            address,
+            not_ready: None,
+            problems: Vec::new(),
+            alarms: Vec::new(),
+            stop_obstacle: None,
+            lag: None,
+            status: None,
+            machine: None,
+            health: None,
+        };
         let reason = match timeout(ANSWER_TIMEOUT, self.ask_for_health(&mut found)).await {
             Ok(Ok(view)) => return (found, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
@@ -224,17 +297,23 @@ impl Client {
         found.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
             found.alarms.extend(machine.difference.iter().map(ToString::to_string));
+            found.machine = Some(machine);
         }
-        let Some(health) = self.health(&address).await? else {
+        let mut view = View { reached, voters, ..View::default() };
+        found.health = self.health(&address).await?;
+        if let Some(health) = &found.health {
+            found.alarms.extend(health.alarms());
+            found.not_ready = health.ready.as_ref().err().map(ToString::to_string);
+            found.problems.clone_from(&health.problems);
+            view.pending_joins.clone_from(&health.pending_joins);
+            view.answered_at = Some(Instant::now());
+        } else {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let ready = status.check_ready();
             found.not_ready = ready.err().map(|reason| reason.to_string());
-            return Ok(View { pending_joins: Vec::new(), reached, voters });
-        };
-        found.alarms.extend(health.alarms());
-        found.not_ready = health.ready.err().map(|reason| reason.to_string());
-        found.problems = health.problems;
-        Ok(View { pending_joins: health.pending_joins, reached, voters })
+        }
+        found.status = Some(status);
+        Ok(view)
     }
 }
 
@@ -249,6 +328,32 @@ fn confirms_voters(later: &Members, earlier: &Members) -> bool {
 
 fn voters_of(members: &Members) -> Vec<NodeId> {
     members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
+}
+
+fn set_lags(members: &mut [MemberHealth], listed: &Members) {
+    let indexes = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
+    let Some(commit) = members.iter().filter_map(indexes).map(|indexes| indexes.commit).max() else { return };
+    for member in members {
+        let status = listed.members.iter().find(|status| status.node == member.node);
+        // A new leader starts at 0 for each member, until that member has answered.
+        let matched = status.and_then(|status| status.matched).filter(|matched| matched.value() > 0);
+        let position = indexes(member).map(|indexes| indexes.applied).or(matched);
+        member.lag = position.map(|position| commit.value().saturating_sub(position.value()));
+    }
+}
+
+/// Returns how many nodes the quorum and each partition can spare. It counts only what the worst connected of them reaches.
+fn spare_nodes(ready: &Ready, members: &Members, metadata: &Metadata) -> usize {
+    let spare =
+        |nodes: &[NodeId], needed: usize| reach(nodes, ready).min().unwrap_or(0).saturating_sub(needed);
+    let voters = voters_of(members);
+    let mut least = spare(&voters, voters.len() / 2 + 1);
+    for (_, topic) in metadata.topics() {
+        for record in &topic.partitions {
+            least = least.min(spare(&record.in_sync, record.min_in_sync(topic.spec.min_in_sync)));
+        }
+    }
+    least
 }
 
 /// Returns the number of under-replicated partitions, and those that span too few racks.
@@ -328,6 +433,8 @@ mod tests {
             under_replicated,
             crowded: Vec::new(),
             suspended,
+            tolerated_failures: 0,
+            metadata: None,
         };
         assert!(well.is_healthy());
         assert!(!ClusterHealth { suspended: vec![node], ..well.clone() }.is_healthy());

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::endpoint::ReloadableEndpoint;
 use crate::application::access::Principal;
 use crate::base::primitives::lock;
+use crate::node::Vitals;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 
 /// Replaces the credentials of a running node or client, without a restart.
@@ -29,6 +30,8 @@ pub struct CertificateReloader {
     included: Arc<OnceLock<Arc<Endpoints>>>,
     /// The files of [`follow`](Self::follow), while that runs.
     followed: Arc<Mutex<Weak<AsyncMutex<Followed>>>>,
+    /// Why the last attempt to load them has failed.
+    last_error: Arc<Mutex<Option<String>>>,
 }
 
 /// Maximum time for which a refused client waits for its files.
@@ -40,7 +43,6 @@ const SETTLING_TIME: Duration = Duration::from_millis(100);
 struct Followed {
     files: CredentialFiles,
     current: Credentials,
-    last_error: Option<String>,
     /// Time at which the last complete reading began.
     read_at: Instant,
 }
@@ -153,13 +155,18 @@ impl CertificateReloader {
         lock(&self.endpoints).iter().for_each(ReloadableEndpoint::export_expiry);
     }
 
+    /// Adds the expiry of the certificate to the vitals, and why its files cannot be loaded.
+    pub(in crate::quic) fn fill(&self, vitals: &mut Vitals) {
+        vitals.certificate_expires = lock(&self.endpoints).first().and_then(|endpoint| endpoint.expires);
+        vitals.certificate_error = lock(&self.last_error).clone();
+    }
+
     /// Polls the files every `interval`, and reloads the credentials when they differ from `current`.
     ///
     /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
     /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
-        let followed =
-            Arc::new(AsyncMutex::new(Followed { files, current, last_error: None, read_at: Instant::now() }));
+        let followed = Arc::new(AsyncMutex::new(Followed { files, current, read_at: Instant::now() }));
         *lock(&self.followed) = Arc::downgrade(&followed);
         loop {
             sleep(interval).await;
@@ -183,16 +190,17 @@ impl CertificateReloader {
     async fn reload(&self, followed: &mut Followed) {
         let began = Instant::now();
         let mut loaded = self.load(followed).await;
-        if loaded.is_err() && followed.last_error.is_none() {
+        let last_error = lock(&self.last_error).clone();
+        if loaded.is_err() && last_error.is_none() {
             sleep(SETTLING_TIME).await;
             loaded = self.load(followed).await;
         }
         let error = loaded.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
-        if let Some(error) = error.as_ref().filter(|_| error != followed.last_error) {
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
-        followed.last_error = error;
+        *lock(&self.last_error) = error;
         followed.read_at = began;
     }
 

@@ -94,6 +94,11 @@ pub(in crate::quic) struct Trusted {
 }
 
 impl Trusted {
+    /// Returns when the first certificate of the peer's chain expires, in seconds since the Unix epoch.
+    pub(in crate::quic) fn expires(&self) -> u64 {
+        self.chain.iter().filter_map(expiry).min().unwrap_or(u64::MAX)
+    }
+
     /// Waits until the peer is no longer trusted. This is cancel safe.
     pub(in crate::quic) async fn lost(&mut self) -> CloseReason {
         let trust = Arc::clone(&self.trust);

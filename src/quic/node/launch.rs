@@ -11,10 +11,12 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::disk_usage::DiskUsage;
 use super::embedded::{BoxedClock, Embedded, Observers, OwnerObservers};
 use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use crate::base::id::{NodeId, PeerName};
+use crate::driver::callers::DescribeHost;
 use crate::driver::event_loop::EventLoop;
 use crate::driver::observed::ObservedNode;
 use crate::driver::recorder::{self, Recorder};
@@ -132,6 +134,8 @@ pub(super) struct OwnerLink {
     /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) newcomers: Option<JoinQueue>,
     pub(super) observers: Option<OwnerObservers>,
+    /// Measures the file system, if the node has a data directory.
+    pub(super) disk_usage: Option<DiskUsage>,
 }
 
 impl OwnerLink {
@@ -147,7 +151,7 @@ impl NodeSettings {
     /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
     pub(super) fn start_tethered(
         self,
-        tether: OwnerLink,
+        mut tether: OwnerLink,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
@@ -167,6 +171,8 @@ impl NodeSettings {
         if let Some(stored) = embedded.state_machine().stored() {
             stored.default_to(data_dir);
         }
+        let disk_usage = DiskUsage::start(data_dir.clone());
+        tether.disk_usage = Some(disk_usage.map_err(|error| system("cannot start a thread", error))?);
         drop(inside);
         let clock = TokioClock::start();
         let parts = Parts { seams, gossip, storage, durable, clock };
@@ -235,6 +241,7 @@ impl NodeSettings {
             .map_err(|error| system("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
+        driver.describe_host(describe_host(&renewal, &handle, tether.disk_usage.take()));
         tracing::info!(address = %config.address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run = async move { driver.run_until(tether.ends()).await };
         let task = spawn(Box::pin(run.in_current_span()));
@@ -256,6 +263,23 @@ impl NodeSettings {
     fn span(&self) -> tracing::Span {
         tracing::error_span!("node", id = self.config.id.value())
     }
+}
+
+/// Returns the source of the vitals about the certificates and the disk.
+fn describe_host(
+    certificates: &CertificateReloader,
+    handle: &Handle,
+    disk_usage: Option<DiskUsage>,
+) -> DescribeHost {
+    let certificates = certificates.clone();
+    let expiries = handle.expiries.clone();
+    Box::new(move |vitals| {
+        certificates.fill(vitals);
+        vitals.caller_expires = expiries.first();
+        if let Some(disk_usage) = &disk_usage {
+            disk_usage.fill(vitals);
+        }
+    })
 }
 
 /// Resolves a node's advertised address to the socket address on which it should listen.

@@ -8,6 +8,7 @@ pub(super) mod boxed;
 pub(super) mod builder;
 pub(super) mod clients;
 pub(super) mod control;
+mod disk_usage;
 pub(super) mod embedded;
 mod ending;
 pub(super) mod error;

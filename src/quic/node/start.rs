@@ -241,7 +241,8 @@ impl RaftNode {
         let (observer, reachability) = reachability::watch();
         let notifier = LineageNotifier(settings.lineage_to.take());
         let observers = Some((Meter::default(), (observer, notifier)));
-        let tether = OwnerLink { owner: Some(dropped), _folder: temporary, newcomers, observers };
+        let tether =
+            OwnerLink { owner: Some(dropped), _folder: temporary, newcomers, observers, disk_usage: None };
         let RunningNode { handle, watched, task, renewal, recorder } = start(settings, tether)?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());

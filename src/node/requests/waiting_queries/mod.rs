@@ -50,6 +50,9 @@ pub(in crate::node) struct WaitingQueries {
     bytes: usize,
     last_number: u64,
     repeated_in_turn: usize,
+    /// The value of `last_number` when the driver last asked for the new queries. It affects no output.
+    #[serde(skip)]
+    last_reported: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -68,6 +71,12 @@ impl WaitingQueries {
     pub(in crate::node) fn has_room(&self, query: &Query, limits: &Limits) -> bool {
         self.waiting.len() + self.released.len() < WAITING_MAX
             && self.bytes + query.bytes.len() <= limits.reads_bytes_max
+    }
+
+    /// Returns the queries that have begun to wait since the last call, and still do.
+    pub(in crate::node) fn drain_new(&mut self) -> impl Iterator<Item = RequestId> {
+        let after = core::mem::replace(&mut self.last_reported, self.last_number);
+        self.waiting.iter_from(after + 1).map(|(_, waiting)| waiting.id)
     }
 
     /// Holds a query until a key with this prefix changes.

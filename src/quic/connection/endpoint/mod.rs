@@ -266,7 +266,7 @@ pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
     /// Result of [`Credentials::expires`], which parses every certificate.
-    expires: Option<u64>,
+    pub(super) expires: Option<u64>,
     tls_settings: TlsSettings,
 }
 

@@ -1,0 +1,134 @@
+//! Collects the metrics of a process for Prometheus.
+//!
+//! The exporter crate keeps each sample of a histogram in memory until it is scraped, which costs a node more than 1 % of a
+//! read. So the histograms of this library are counted here, in fixed buckets, and all other metrics go to that crate.
+
+use core::fmt::Write as _;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+
+use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+
+use crate::driver::meter::{self, BUCKETS, Metric};
+
+/// A recorder. Clones share their metrics.
+#[derive(Clone)]
+pub(super) struct Exporter {
+    others: Arc<PrometheusRecorder>,
+    histograms: Arc<[Arc<Buckets>]>,
+}
+
+struct Buckets {
+    metric: Metric,
+    /// The samples up to each bound that exceed the bound before it, and then those above all bounds.
+    counts: [AtomicU64; BUCKETS.len() + 1],
+    /// The bits of a float.
+    sum: AtomicU64,
+}
+
+impl Exporter {
+    /// Becomes the recorder of this process. Returns `None` if the application has installed one.
+    pub(super) fn install() -> Option<Exporter> {
+        let exporter = Exporter::new();
+        metrics::set_global_recorder(exporter.clone()).ok().map(|()| exporter)
+    }
+
+    fn new() -> Exporter {
+        let histograms = meter::list().into_iter().filter(|metric| metric.is_histogram);
+        let buckets =
+            |metric| Arc::new(Buckets { metric, counts: Default::default(), sum: AtomicU64::new(0) });
+        Exporter {
+            others: Arc::new(PrometheusBuilder::new().build_recorder()),
+            histograms: histograms.map(buckets).collect(),
+        }
+    }
+
+    /// Returns all metrics in the text format.
+    pub(super) fn render(&self) -> String {
+        let mut text = self.others.handle().render();
+        for histogram in self.histograms.iter() {
+            histogram.render(&mut text);
+        }
+        text
+    }
+}
+
+impl Recorder for Exporter {
+    fn describe_counter(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
+        self.others.describe_counter(name, unit, description);
+    }
+
+    fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
+        self.others.describe_gauge(name, unit, description);
+    }
+
+    fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
+        self.others.describe_histogram(name, unit, description);
+    }
+
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        self.others.register_counter(key, metadata)
+    }
+
+    fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
+        self.others.register_gauge(key, metadata)
+    }
+
+    fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
+        match self.histograms.iter().find(|histogram| histogram.metric.name == key.name()) {
+            Some(histogram) => Histogram::from_arc(Arc::<Buckets>::clone(histogram)),
+            None => self.others.register_histogram(key, metadata),
+        }
+    }
+}
+
+impl Buckets {
+    fn render(&self, text: &mut String) {
+        let Metric { name, meaning, .. } = self.metric;
+        let _ = writeln!(text, "# HELP {name} {meaning}\n# TYPE {name} histogram");
+        let bounds = BUCKETS.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
+        let mut total = 0;
+        for (bound, count) in bounds.zip(&self.counts) {
+            total += count.load(Relaxed);
+            let _ = writeln!(text, "{name}_bucket{{le=\"{bound}\"}} {total}");
+        }
+        let _ =
+            writeln!(text, "{name}_sum {}\n{name}_count {total}\n", f64::from_bits(self.sum.load(Relaxed)));
+    }
+}
+
+impl HistogramFn for Buckets {
+    fn record(&self, value: f64) {
+        self.counts[BUCKETS.partition_point(|bound| *bound < value)].fetch_add(1, Relaxed);
+        self.sum.update(Relaxed, Relaxed, |sum| (f64::from_bits(sum) + value).to_bits());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_are_cumulative_and_include_their_bounds() {
+        let exporter = Exporter::new();
+        metrics::with_local_recorder(&exporter, || {
+            for seconds in [0.25, 0.5, 64.0] {
+                metrics::histogram!("rivven_read_duration_seconds").record(seconds);
+            }
+            metrics::histogram!("of_the_application").record(1.0);
+        });
+        let text = exporter.render();
+        for line in [
+            "_bucket{le=\"0.1\"} 0",
+            "_bucket{le=\"0.25\"} 1",
+            "_bucket{le=\"10\"} 2",
+            "_bucket{le=\"+Inf\"} 3",
+            "_sum 64.75",
+            "_count 3",
+        ] {
+            assert!(text.contains(&format!("\nrivven_read_duration_seconds{line}\n")), "{line}: {text}");
+        }
+        assert!(text.contains("of_the_application_count 1"), "{text}");
+    }
+}

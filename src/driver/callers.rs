@@ -1,0 +1,153 @@
+//! The callers that wait for a reply of the node. Their requests are measured, and the health gains its [`Vitals`].
+
+use core::time::Duration;
+
+use super::ReplyTo;
+use super::latency::{Latencies, Operation};
+use super::observed::ObservedNode;
+use crate::base::id::{NodeId, RequestId};
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::{Instant, WallSeconds};
+use crate::node::protocol::request::Purpose;
+use crate::node::{Caller, Event, Reply, Request, RequestTiming, Vitals};
+use crate::swim;
+
+/// Time for which the vitals report an alarm. The alerts have the same window.
+const ALARM_TIME: Duration = Duration::from_mins(15);
+
+/// Fills in the vitals that depend on the node's directory and transport. It must not block.
+pub(crate) type DescribeHost = Box<dyn Fn(&mut Vitals) + Send>;
+
+pub(super) struct Callers {
+    waiting: SortedMap<RequestId, Waiting>,
+    last_request: RequestId,
+    latencies: Latencies,
+    write_began: Option<Instant>,
+    duplicate_id: Option<(Instant, NodeId)>,
+    raft_violation: Option<(Instant, NodeId)>,
+    pub(super) describe_host: Option<DescribeHost>,
+}
+
+struct Waiting {
+    reply_to: ReplyTo,
+    purpose: Purpose,
+    is_client: bool,
+    since: Instant,
+}
+
+impl Callers {
+    pub(super) fn new(now: Instant) -> Callers {
+        Callers {
+            waiting: SortedMap::new(),
+            last_request: RequestId::default(),
+            latencies: Latencies::new(now),
+            write_began: None,
+            duplicate_id: None,
+            raft_violation: None,
+            describe_host: None,
+        }
+    }
+
+    /// Registers a request, and returns its ID.
+    pub(super) fn admit(
+        &mut self,
+        now: Instant,
+        from: Caller,
+        request: &Request,
+        reply_to: ReplyTo,
+    ) -> RequestId {
+        let purpose = request.purpose();
+        if !matches!(purpose, Purpose::Health | Purpose::Management) {
+            self.latencies.count_request();
+        }
+        self.last_request = self.last_request.next();
+        let waiting = Waiting { reply_to, purpose, is_client: from == Caller::Client, since: now };
+        self.waiting.insert(self.last_request, waiting);
+        self.last_request
+    }
+
+    /// Passes a reply to its caller.
+    pub(super) fn reply(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        mut reply: Reply,
+        node: &(impl ObservedNode + ?Sized),
+        wall: impl FnOnce() -> WallSeconds,
+    ) {
+        let Some(Waiting { reply_to, purpose, is_client, since }) = self.waiting.remove(&id) else { return };
+        match purpose {
+            _ if matches!(reply, Reply::Rejected(_)) => {}
+            Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(since)),
+            Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(since)),
+            Purpose::Health => {
+                let mut vitals = self.vitals(now, wall());
+                vitals.is_disk_full = node.accepts_only_deletions();
+                if is_client {
+                    vitals.caller_expires = None;
+                }
+                reply.add_vitals(&vitals);
+            }
+            Purpose::OtherData | Purpose::Management => {}
+        }
+        reply_to(reply);
+    }
+
+    /// Drops all callers without a reply.
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Collects what only the node knows about its requests.
+    pub(super) fn note_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
+        self.latencies.advance(now);
+        node.drain_timings(&mut |timing| match timing {
+            RequestTiming::QueryWaits(id) => {
+                if let Some(waiting) = self.waiting.get_mut(&id) {
+                    waiting.purpose = Purpose::OtherData;
+                }
+            }
+            RequestTiming::BatchAnswered(arrived) => {
+                self.latencies.record(Operation::Produce, now.saturating_since(arrived));
+            }
+        });
+    }
+
+    pub(super) fn note_write_began(&mut self, now: Instant) {
+        self.write_began = Some(now);
+    }
+
+    pub(super) fn note_written(&mut self, now: Instant) {
+        if let Some(began) = self.write_began.take() {
+            self.latencies.record(Operation::Sync, now.saturating_since(began));
+        }
+    }
+
+    pub(super) fn note_event(&mut self, now: Instant, own: NodeId, event: &Event) {
+        if let Event::Alarm { from, .. } = event {
+            self.raft_violation = Some((now, *from));
+        } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
+            self.duplicate_id = Some((now, *node));
+        } else if let Event::Gossip(swim::Event::Fenced) = event {
+            self.duplicate_id = Some((now, own));
+        }
+    }
+
+    fn vitals(&self, now: Instant, wall: WallSeconds) -> Vitals {
+        let recent = |alarm: Option<(Instant, NodeId)>| {
+            alarm.filter(|(at, _)| now < *at + ALARM_TIME).map(|(_, node)| node)
+        };
+        let mut vitals = Vitals {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            wall_clock: (wall != WallSeconds::UNKNOWN).then(|| wall.unix()),
+            duplicate_id: recent(self.duplicate_id),
+            raft_violation: recent(self.raft_violation),
+            ..Vitals::default()
+        };
+        self.latencies.fill(now, &mut vitals);
+        if let Some(describe_host) = &self.describe_host {
+            describe_host(&mut vitals);
+        }
+        vitals
+    }
+}

@@ -1,0 +1,188 @@
+//! Measures the requests and the writes of a node, for the histograms and for its [`Vitals`].
+//!
+//! The event loop passes the times that it has read anyway, so a measurement reads no clock.
+
+use core::time::Duration;
+
+use metrics::{Histogram, histogram};
+
+use crate::base::primitives::{saturating_u64, to_u64, to_usize};
+use crate::base::time::Instant;
+use crate::node::Vitals;
+
+/// Length of a period. The vitals cover the current one and the one before it.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Each power of two of microseconds is divided into this many buckets.
+const STEPS: u64 = 4;
+/// Number of buckets. The last one begins at two hours.
+const BUCKETS: usize = 128;
+
+/// What has taken the time.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Operation {
+    Commit,
+    Read,
+    Produce,
+    Sync,
+}
+
+/// The recent measurements of one node.
+pub(super) struct Latencies {
+    current: Box<Period>,
+    previous: Box<Period>,
+    histograms: PerOperation<Histogram>,
+}
+
+struct Period {
+    began: Instant,
+    requests: u64,
+    counts: PerOperation<[u32; BUCKETS]>,
+}
+
+struct PerOperation<T> {
+    commit: T,
+    read: T,
+    produce: T,
+    sync: T,
+}
+
+impl Latencies {
+    pub(super) fn new(now: Instant) -> Latencies {
+        Latencies { current: Period::new(now), previous: Period::new(now), histograms: histograms() }
+    }
+
+    /// Begins a new period if one is due.
+    pub(super) fn advance(&mut self, now: Instant) {
+        let elapsed = now.saturating_since(self.current.began);
+        if elapsed < PERIOD {
+            return;
+        }
+        let ended = core::mem::replace(&mut self.current, Period::new(now));
+        self.previous = if elapsed < 2 * PERIOD { ended } else { Period::new(now) };
+        // The application may have installed its recorder after it started the node.
+        self.histograms = histograms();
+    }
+
+    pub(super) fn count_request(&mut self) {
+        self.current.requests += 1;
+    }
+
+    pub(super) fn record(&mut self, operation: Operation, time: Duration) {
+        self.current.counts.of_mut(operation)[bucket_of(time)] += 1;
+        self.histograms.of(operation).record(time.as_secs_f64());
+    }
+
+    /// Sets the rate and the percentiles.
+    pub(super) fn fill(&self, now: Instant, vitals: &mut Vitals) {
+        let millis = saturating_u64(now.saturating_since(self.previous.began).as_millis()).max(1000);
+        let requests = self.previous.requests + self.current.requests;
+        vitals.requests_per_second = (requests * 1000).div_ceil(millis);
+        vitals.commit_p99 = self.p99(Operation::Commit);
+        vitals.read_p99 = self.p99(Operation::Read);
+        vitals.produce_p99 = self.p99(Operation::Produce);
+        vitals.sync_p99 = self.p99(Operation::Sync);
+    }
+
+    fn p99(&self, operation: Operation) -> Option<Duration> {
+        let periods = [&self.previous, &self.current];
+        let count = |bucket: usize| -> u64 {
+            periods.iter().map(|period| u64::from(period.counts.of(operation)[bucket])).sum()
+        };
+        let total: u64 = (0..BUCKETS).map(count).sum();
+        let mut slower = 0;
+        for bucket in (0..BUCKETS).rev() {
+            slower += count(bucket);
+            if slower > total / 100 {
+                return Some(end_of(bucket));
+            }
+        }
+        None
+    }
+}
+
+impl Period {
+    fn new(began: Instant) -> Box<Period> {
+        let empty = [0; BUCKETS];
+        let counts = PerOperation { commit: empty, read: empty, produce: empty, sync: empty };
+        Box::new(Period { began, requests: 0, counts })
+    }
+}
+
+impl<T> PerOperation<T> {
+    fn of(&self, operation: Operation) -> &T {
+        match operation {
+            Operation::Commit => &self.commit,
+            Operation::Read => &self.read,
+            Operation::Produce => &self.produce,
+            Operation::Sync => &self.sync,
+        }
+    }
+
+    fn of_mut(&mut self, operation: Operation) -> &mut T {
+        match operation {
+            Operation::Commit => &mut self.commit,
+            Operation::Read => &mut self.read,
+            Operation::Produce => &mut self.produce,
+            Operation::Sync => &mut self.sync,
+        }
+    }
+}
+
+fn histograms() -> PerOperation<Histogram> {
+    PerOperation {
+        commit: histogram!("rivven_commit_duration_seconds"),
+        read: histogram!("rivven_read_duration_seconds"),
+        produce: histogram!("rivven_produce_duration_seconds"),
+        sync: histogram!("rivven_sync_duration_seconds"),
+    }
+}
+
+fn bucket_of(time: Duration) -> usize {
+    let micros = saturating_u64(time.as_micros());
+    let shift = micros.max(STEPS).ilog2() - STEPS.ilog2();
+    to_usize(u64::from(shift) * STEPS + (micros >> shift)).min(BUCKETS - 1)
+}
+
+/// Returns the shortest time that is too long for a bucket.
+fn end_of(bucket: usize) -> Duration {
+    let shift = (to_u64(bucket) / STEPS).saturating_sub(1);
+    Duration::from_micros((to_u64(bucket) - shift * STEPS + 1) << shift)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vitals(latencies: &mut Latencies, seconds: u64) -> Vitals {
+        let now = Instant::ORIGIN + Duration::from_secs(seconds);
+        let mut vitals = Vitals::default();
+        latencies.advance(now);
+        latencies.fill(now, &mut vitals);
+        vitals
+    }
+
+    #[test]
+    fn bucket_rounds_up_by_at_most_a_quarter() {
+        for micros in (4..5000).chain([1 << 20, 999_999_999]) {
+            let time = Duration::from_micros(micros);
+            let end = end_of(bucket_of(time));
+            assert!(time < end && end <= time * 5 / 4, "{time:?} became {end:?}");
+        }
+        assert_eq!([Duration::ZERO, Duration::MAX].map(bucket_of), [0, BUCKETS - 1]);
+    }
+
+    #[test]
+    fn percentile_ignores_the_slowest_hundredth_and_old_periods() {
+        let mut latencies = Latencies::new(Instant::ORIGIN);
+        for micros in [1000; 198].into_iter().chain([60_000; 2]) {
+            latencies.count_request();
+            latencies.record(Operation::Read, Duration::from_micros(micros));
+        }
+        let recent = vitals(&mut latencies, 5);
+        assert_eq!(recent.read_p99, Some(Duration::from_micros(1024)));
+        assert_eq!((recent.commit_p99, recent.requests_per_second), (None, 40));
+        latencies.record(Operation::Read, Duration::from_micros(60_000));
+        assert_eq!(vitals(&mut latencies, 6).read_p99, Some(Duration::from_micros(65_536)));
+        assert_eq!(vitals(&mut latencies, 16), Vitals::default());
+    }
+}

@@ -1,0 +1,31 @@
+//! Remembers when the batches of producers have arrived, so that a driver can measure their latency.
+
+use crate::base::id::RequestId;
+use crate::base::sorted_map::SortedMap;
+use crate::base::time::Instant;
+
+/// It affects no output, and stays empty until a driver first asks for the times.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Arrivals {
+    is_enabled: bool,
+    waiting: SortedMap<RequestId, Instant>,
+    /// Arrival times of the batches that were answered since the driver last asked.
+    answered: Vec<Instant>,
+}
+
+impl Arrivals {
+    pub(super) fn begin(&mut self, request: RequestId, now: Instant) {
+        if self.is_enabled {
+            self.waiting.insert(request, now);
+        }
+    }
+
+    pub(super) fn end(&mut self, request: RequestId) {
+        self.answered.extend(self.waiting.remove(&request));
+    }
+
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = Instant> {
+        self.is_enabled = true;
+        self.answered.drain(..)
+    }
+}
