@@ -15,14 +15,14 @@ use rivven_cluster::quic::{
 use crate::file::files_of;
 use crate::output::Failure;
 
-/// Maximum time to wait for the cluster.
+/// Default of `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options that select the cluster and the certificate.
 #[derive(clap::Args)]
 pub struct Access {
-    /// Configuration file of any node, or a file from `access issue`; it supplies the cluster's addresses and CA.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of any node, or a file from `access issue` [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     pub config: PathBuf,
     /// Operator certificate and key, as a path without extension.
     ///
@@ -34,6 +34,9 @@ pub struct Access {
     /// topics, but cannot administer the cluster.
     #[arg(long, value_name = "PATH")]
     pub operator: Option<PathBuf>,
+    /// Time to wait for the cluster to answer, such as `5s` [default: 30s].
+    #[arg(long, value_name = "TIME", value_parser = crate::values::duration)]
+    pub timeout: Option<Duration>,
 }
 
 /// What is needed to connect to a cluster.
@@ -68,7 +71,11 @@ impl Access {
             |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
         let beside = Some(crate::file::operator(&self.config)).filter(is_there);
         let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
-        Access { config: self.config.clone(), operator: self.operator.clone().or(beside) }
+        Access {
+            config: self.config.clone(),
+            operator: self.operator.clone().or(beside),
+            timeout: self.timeout,
+        }
     }
 
     /// Reads the files that the options name.
@@ -77,7 +84,7 @@ impl Access {
         let is_node = !ClientFile::is_at(&self.config) && (own.is_none() || self.config.exists());
         if !is_node {
             let path = own.unwrap_or(&self.config);
-            if *path != self.config && self.config != Path::new(crate::file::DEFAULT) {
+            if *path != self.config && self.config != Path::new(crate::file::default()) {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     eprintln!("warning: --config is ignored, because --operator names a client's file")
@@ -111,10 +118,10 @@ impl Access {
         self.client_with(TIMEOUT)
     }
 
-    /// Opens such a client with another timeout.
-    pub fn client_with(&self, timeout: Duration) -> Result<Client, Failure> {
+    /// Opens such a client for a command that has another default for `--timeout`.
+    pub fn client_with(&self, default: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
-        let client = cluster.open(&cluster.credentials, timeout)?;
+        let client = cluster.open(&cluster.credentials, self.timeout.unwrap_or(default))?;
         let Cluster { credentials, files, node, .. } = cluster;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));

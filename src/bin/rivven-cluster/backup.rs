@@ -202,7 +202,7 @@ impl Options {
 
     /// Opens a client for the `members`, or for those of the configuration file if there are none.
     fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
-        let config = self.place.config().unwrap_or(Path::new(file::DEFAULT));
+        let config = self.place.config().unwrap_or(Path::new(file::default()));
         let holder = self.operator.clone().unwrap_or_else(|| file::operator(config));
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))

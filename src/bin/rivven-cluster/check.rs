@@ -27,8 +27,8 @@ const SLOW: Duration = Duration::from_secs(2);
 /// node.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the node.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
 }
 

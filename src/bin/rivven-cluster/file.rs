@@ -1,14 +1,24 @@
 //! Reads the configuration file of a node, and the certificates that it names.
 
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use rivven_cluster::config::{ClientFile, NodeFile, Runnable, Settings, TlsPaths};
 use rivven_cluster::quic::{CredentialFiles, Credentials};
 
 use crate::output::Failure;
 
-/// Default path of the configuration file. `init` and `join` write it, and the other commands read it.
-pub const DEFAULT: &str = "rivven/node.yaml";
+/// Returns the default of `--config`. `init` and `join` write that file, and the other commands read it.
+///
+/// The variable is not clap's `env`, whose value would conflict with options such as `--data-dir`.
+pub fn default() -> &'static OsStr {
+    static PATH: LazyLock<OsString> = LazyLock::new(|| {
+        let chosen = std::env::var_os("RIVVEN_CONFIG").filter(|path| !path.is_empty());
+        chosen.unwrap_or_else(|| "rivven/node.yaml".into())
+    });
+    &PATH
+}
 
 /// Reads the settings of a file.
 pub fn settings(path: &Path) -> Result<(Settings, Runnable), Failure> {

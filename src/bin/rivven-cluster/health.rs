@@ -15,15 +15,13 @@ use crate::output::{Failure, print_json};
 /// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and no replica is missing or out of sync.
 /// With --can-stop, the exit code answers that question instead.
 #[derive(clap::Args)]
+#[command(mut_arg("timeout", |arg| arg.help("Time to wait for a leader, such as `10s` [default: 5s]")))]
 pub struct Options {
     #[command(flatten)]
     access: Access,
     /// Succeed only if stopping this node costs neither the quorum nor the `min_in_sync` of a partition.
     #[arg(long, value_name = "NODE")]
     can_stop: Option<u64>,
-    /// Time to wait for a leader, in seconds.
-    #[arg(long, default_value_t = 5, value_parser = crate::values::seconds::<u64, 1, 3600>)]
-    timeout: u64,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -94,7 +92,7 @@ impl<'a> From<&'a MemberHealth> for Member<'a> {
 
 pub async fn health(options: &Options) -> Result<(), Failure> {
     let asked = options.can_stop.map(id).transpose()?;
-    let client = options.access.client_with(Duration::from_secs(options.timeout))?;
+    let client = options.access.client_with(Duration::from_secs(5))?;
     let health = client.cluster_health().await?;
     client.close();
     let ClusterHealth { leader, members, pending_joins, leaderless, under_replicated, .. } = &health;

@@ -343,7 +343,7 @@ fn own_address(member: &PeerName) -> Option<PeerName> {
 }
 
 fn run_command(folder: &NodeFolder) -> String {
-    if folder.file() == Path::new(file::DEFAULT) {
+    if folder.file() == Path::new(file::default()) {
         return "rivven-cluster run".to_owned();
     }
     format!("rivven-cluster run --config '{}'", folder.file().display().to_string().replace('\'', "'\\''"))

@@ -28,6 +28,7 @@ mod confirm;
 mod demo;
 mod events;
 mod file;
+mod global;
 mod health;
 mod help;
 mod join;
@@ -76,6 +77,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "rivven-cluster", version, after_help = EXIT_CODES)]
 struct Arguments {
+    #[command(flatten)]
+    global: global::GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
@@ -148,7 +151,8 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
 }
 
 fn main() -> ExitCode {
-    let matches = match help::grouped(Arguments::command()).try_get_matches() {
+    let mut root = help::grouped(Arguments::command());
+    let matches = match root.try_get_matches_from_mut(std::env::args_os()) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() && redact(&error.to_string()) != error.to_string() => {
             eprintln!(
@@ -158,6 +162,7 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
+    global::check_conflicts(&mut root, &matches).unwrap_or_else(|error| error.exit());
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // https://no-color.org
     let is_colourless = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());

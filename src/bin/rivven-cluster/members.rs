@@ -1,6 +1,7 @@
 //! `member`, `transfer` and `leave`: Raft membership changes and leadership transfer.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rivven_cluster::Client;
 use rivven_cluster::id::{NodeId, PeerName};
@@ -106,9 +107,12 @@ pub struct TransferOptions {
 /// the only complete copy of a partition.
 #[derive(clap::Args)]
 pub struct LeaveOptions {
-    /// Configuration file of the node that leaves.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node that leaves [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
+    /// Time to wait for the cluster to answer, such as `5s` [default: 30s].
+    #[arg(long, value_name = "TIME", value_parser = crate::values::duration)]
+    timeout: Option<Duration>,
 }
 
 pub async fn members(options: &Options) -> Result<(), Failure> {
@@ -219,7 +223,7 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 }
 
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
-    let access = Access { config: options.config.clone(), operator: None };
+    let access = Access { config: options.config.clone(), operator: None, timeout: options.timeout };
     let (settings, _) = settings(&options.config)?;
     let client = access.client()?;
     let members = change(&client, vec![Step::Remove(settings.node_id)]).await?;

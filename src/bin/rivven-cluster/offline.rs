@@ -12,14 +12,14 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
 use serde_json::json;
 
-use crate::file::{DEFAULT, load};
+use crate::file::load;
 use crate::output::{Failure, print_json};
 
 /// Options that select a data directory.
 #[derive(clap::Args)]
 pub struct DataDirOptions {
-    /// Configuration file of the node.
-    #[arg(long, value_name = "FILE", default_value = DEFAULT)]
+    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Data directory, if the configuration file is not on this host.
     #[arg(long, value_name = "DIR", conflicts_with = "config", requires_all = ["cluster", "node"])]

@@ -17,8 +17,8 @@ use crate::output::Failure;
 /// confirmation.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the surviving node.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the surviving node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Accept the possible loss of acknowledged writes, and split brain if other members still run.
     #[arg(long, required = true)]

@@ -32,8 +32,10 @@ use crate::{file, join, values};
 /// or use --abandon. A data directory that has data is never changed.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the node. Its data directory must be empty or absent; a mount point or symlink works.
-    #[arg(long, value_name = "FILE", default_value = file::DEFAULT)]
+    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    ///
+    /// Its data directory must be empty or absent; a mount point or symlink works.
+    #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Directory for the node's configuration file, certificates and data [default: that of --config].
     #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]

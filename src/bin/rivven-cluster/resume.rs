@@ -16,8 +16,8 @@ use crate::recover::open_to_write;
 /// because `resume` would lower fencing tokens.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the stopped node.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the stopped node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Accept split brain if that cluster still runs, and lower fencing tokens if it has served clients.
     #[arg(long, required = true)]

@@ -30,8 +30,8 @@ use crate::supervisor::Supervisor;
 /// until you fix the reported problem.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the node.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     pub config: PathBuf,
     /// Print events as JSON, one object per line.
     #[arg(long)]

@@ -27,15 +27,15 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Queries the node at the advertise_address of the configuration file, and retries until the timeout.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Configuration file of the node.
-    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Time to wait for a response, in seconds.
-    #[arg(long, default_value_t = 3, value_parser = crate::values::seconds::<u64, 1, 3600>)]
-    timeout: u64,
+    /// Time to wait for a response.
+    #[arg(long, default_value = "3s", value_parser = crate::values::duration, value_name = "TIME")]
+    timeout: Duration,
     /// Fail unless the node is ready: caught up, in its intended role, and in sync for its partitions.
     #[arg(long)]
     ready: bool,
@@ -53,7 +53,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     };
     let credentials = settings.credentials(&options.config, &files)?;
     let address = runnable.advertise_address.clone();
-    let patience = Duration::from_secs(options.timeout);
+    let patience = options.timeout;
     let config = ClientConfig { addresses: vec![address.clone()], timeout: patience };
     let client = Client::open(&Environment::for_client()?, &credentials, config)?;
     file.direct(&client);
@@ -69,7 +69,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     });
     let status = status.await;
     let last = StartReport::read(&runnable.data_dir).unwrap_or(last);
-    let status = status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", options.timeout)))?;
+    let status =
+        status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", patience.as_secs_f64())))?;
     let machine =
         timeout(patience, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
     let machine = machine.filter(|_| status.raft.is_some());
