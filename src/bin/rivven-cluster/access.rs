@@ -94,10 +94,10 @@ impl Access {
             if let (None, Some(holder)) = (own, &self.operator) {
                 [files.certificate, files.key] = ["pem", "key"].map(|it| holder.with_added_extension(it));
             }
-            let ClientFile { addresses, lineage, .. } = ClientFile::read(path)?;
+            let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
             return Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None });
         }
-        let node = NodeFile::read(&self.config)?;
+        let node = crate::file::read(&self.config)?;
         let tls = &node.runnable.tls;
         let files = self.operator.as_ref().map_or_else(|| tls.files(), |holder| files_of(holder, tls));
         let credentials = match self.operator {

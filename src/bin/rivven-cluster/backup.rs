@@ -153,7 +153,7 @@ impl Options {
         if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config) {
             return Ok(None);
         }
-        Ok(Some(NodeFile::read(config)?).filter(is_stopped))
+        Ok(Some(file::read(config)?).filter(is_stopped))
     }
 
     /// Backs up the cluster of a stopped node, if its other members have a quorum.
@@ -207,7 +207,7 @@ impl Options {
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
         {
-            let ClientFile { addresses, lineage, .. } = ClientFile::read(path)?;
+            let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let client = self.open(
                 CredentialFiles::single(path),
                 if members.is_empty() { addresses } else { members.to_vec() },
@@ -228,7 +228,7 @@ impl Options {
             let files = CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key };
             return self.open(files, members.to_vec());
         }
-        let node = NodeFile::read(config)?;
+        let node = file::read(config)?;
         let files = file::files_of(&holder, &node.runnable.tls);
         let client =
             self.open(files, if members.is_empty() { node.addresses() } else { members.to_vec() })?;

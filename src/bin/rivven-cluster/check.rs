@@ -36,7 +36,7 @@ pub struct Options {
 type Finding = (String, Result<String, String>);
 
 pub async fn check(options: &Options) -> Result<(), Failure> {
-    let file = NodeFile::read(&options.config)?;
+    let file = crate::file::read(&options.config)?;
     let credentials = file.credentials();
     // A key may have been pasted in place of a path.
     for line in file.effective().lines() {

@@ -20,9 +20,48 @@ pub fn default() -> &'static OsStr {
     &PATH
 }
 
+/// Reads the file of a node. If there is none at the path, the error says what to use.
+pub fn read(path: &Path) -> Result<NodeFile, Failure> {
+    NodeFile::read(path).map_err(|error| {
+        if path.try_exists().is_ok_and(|exists| !exists) {
+            Failure(format!(
+                "{error}; set up a node with `init` or `join`, or name another file with --config or RIVVEN_CONFIG"
+            ))
+        } else if path.extension().is_some_and(|extension| extension == "pem") {
+            Failure(format!("{}: this command needs the YAML file of a node as --config", path.display()))
+        } else {
+            error.into()
+        }
+    })
+}
+
+/// Reads a file from `access issue`. The error for a bare certificate, such as the `client.pem` of `init`, says how to use that.
+pub fn read_client(path: &Path) -> Result<ClientFile, Failure> {
+    ClientFile::read(path).map_err(|error| {
+        if !path.with_extension("key").is_file() {
+            return error.into();
+        }
+        Failure(format!(
+            "{error}\nTo use this certificate with the key next to it, pass `--operator {}`, and the YAML file of a node as \
+             --config. `access issue` writes a file that works alone.",
+            path.with_extension("").display()
+        ))
+    })
+}
+
+/// Returns the directory in which a command sets up a node, so that `run` finds it with the same `--config`.
+pub fn directory_of(config: &Path) -> Result<&Path, Failure> {
+    config.parent().filter(|_| config.ends_with("node.yaml")).ok_or_else(|| {
+        Failure(format!(
+            "{}: the file of a new node must be named node.yaml; change --config or RIVVEN_CONFIG",
+            config.display()
+        ))
+    })
+}
+
 /// Reads the settings of a file.
 pub fn settings(path: &Path) -> Result<(Settings, Runnable), Failure> {
-    let NodeFile { settings, runnable, .. } = NodeFile::read(path)?;
+    let NodeFile { settings, runnable, .. } = read(path)?;
     Ok((settings, runnable))
 }
 

@@ -20,9 +20,12 @@ const HOLD: &str = "hold";
 
 #[derive(clap::Args)]
 struct Target {
-    /// Directory for the node's configuration file, certificates and data.
-    #[arg(long, value_name = "DIR", default_value = "rivven", value_parser = values::created())]
-    folder: PathBuf,
+    /// Configuration file to write, named node.yaml [default: $RIVVEN_CONFIG, or rivven/node.yaml].
+    #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
+    config: PathBuf,
+    /// Directory for the node's configuration file, certificates and data [default: that of --config].
+    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]
+    folder: Option<PathBuf>,
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
@@ -41,7 +44,11 @@ impl Target {
         if let Some(address) = self.metrics.filter(|_| runs_here) {
             check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
         }
-        let folder = placed(NodeFolder::open(&self.folder)?, self.rack.as_ref(), is_learner);
+        let directory = match &self.folder {
+            Some(folder) => folder,
+            None => file::directory_of(&self.config)?,
+        };
+        let folder = placed(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
         Ok((folder, NodeOptions { metrics_address: self.metrics }))
     }
 }
@@ -130,8 +137,8 @@ pub fn reachable(text: &str) -> Result<PeerName, String> {
 }
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
-    let (InitOptions { cluster, address, reuse_ca, target }, (folder, node)) =
-        (options, options.target.open(false, true)?);
+    let InitOptions { cluster, address, reuse_ca, target } = options;
+    let (folder, node) = target.open(false, true)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
     let token = folder.found(cluster, address, &node)?;
     check::warn(&folder.file()).await;
@@ -142,7 +149,7 @@ pub async fn init(options: &InitOptions) -> Result<(), Failure> {
     );
     println!(
         "Back up {}: no node can join without the CA key in it.",
-        target.folder.join("authority").display()
+        folder.file().with_file_name("authority").display()
     );
     Ok(())
 }
@@ -227,14 +234,7 @@ impl Unattended {
 
     async fn join(&self, path: &Path) -> Result<(), Failure> {
         let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
-        if !path.ends_with("node.yaml") {
-            return Err(Failure(format!(
-                "{}: with --join, the file must be named node.yaml",
-                path.display()
-            )));
-        }
-        let folder =
-            placed(NodeFolder::open(path.parent().unwrap_or(path))?, self.rack.as_ref(), self.learner);
+        let folder = placed(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
         let mut reported = String::new();
         while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
             let before = std::fs::read(path).ok();

@@ -94,6 +94,7 @@ enum Command {
     Join(join::JoinOptions),
     Token(token::Options),
     Access(policy::Options),
+    #[command(visible_alias = "lease")]
     Session(sessions::Options),
     Certs(certs::Options),
     Check(check::Options),
@@ -272,10 +273,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transfer_and_record_have_aliases() {
+    fn commands_have_aliases() {
         let arguments = Arguments::command();
         let named = |alias| arguments.find_subcommand(alias).map(clap::Command::get_name);
         assert_eq!(named("transfer-leader"), Some("transfer"));
+        assert_eq!(named("lease"), Some("session"));
         assert_eq!(named("dump-recording"), Some("record"));
     }
 }

@@ -33,7 +33,7 @@ pub struct Options {
 }
 
 pub fn recover(options: &Options) -> Result<(), Failure> {
-    let file = NodeFile::read(&options.config)?;
+    let file = crate::file::read(&options.config)?;
     let (owner, mut storage) = open_to_write(&file)?;
     let durable = storage.recover()?;
     let wall = TokioClock::start().wall();

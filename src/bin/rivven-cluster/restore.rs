@@ -108,7 +108,7 @@ fn abandon(config: &Path) -> Result<(), Failure> {
         if config.ends_with("node.yaml") && !config.exists() && config.with_file_name("data").exists() {
             (folder_of(config)?.abandon_restore()?, config.with_file_name("data"))
         } else {
-            let file = NodeFile::read(config)?;
+            let file = file::read(config)?;
             (file.abandon_restore()?, file.runnable.data_dir)
         };
     let data_dir = data_dir.display();

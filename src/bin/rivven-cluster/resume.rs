@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::Storage as _;
 
 use crate::confirm::is_confirmed;
@@ -28,7 +27,7 @@ pub struct Options {
 }
 
 pub fn resume(options: &Options) -> Result<(), Failure> {
-    let (owner, mut storage) = open_to_write(&NodeFile::read(&options.config)?)?;
+    let (owner, mut storage) = open_to_write(&crate::file::read(&options.config)?)?;
     let durable = storage.recover()?;
     let Some((superseded, batch)) = durable.superseded().zip(durable.resume()) else {
         println!("no later generation has stopped node {}; nothing was changed", owner.node);

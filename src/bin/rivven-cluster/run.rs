@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::DriverError;
 use rivven_cluster::driver::recorder::Trigger;
 use rivven_cluster::kv::KeyValue;
@@ -93,7 +92,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         joined = options.unattended.prepare(&options.config) => joined.map_err(Stop::ForGood)?,
         _ = stops.next() => return Ok(()),
     }
-    let mut file = NodeFile::read(&options.config).map_err(|error| Stop::new(&error, true))?;
+    let mut file = crate::file::read(&options.config).map_err(Stop::ForGood)?;
     file.founds = options.found;
     if let Some(folder) = options.authority.as_ref().filter(|folder| !Authority::exists(folder)) {
         tracing::warn!(
