@@ -15,7 +15,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
 use crate::offline::{DataDirOptions, open};
-use crate::output::Failure;
+use crate::output::{Failure, counted};
 use crate::recover::named;
 use crate::{file, values};
 
@@ -73,12 +73,14 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
     let (node, cluster) = (owner.node, &owner.cluster);
     let summary = match source {
         Source::Cluster => format!(
-            "saved cluster {cluster} from node {node}, up to index {last}; {partitions} partitions with {record_bytes} bytes of records"
+            "saved cluster {cluster} from node {node}, up to index {last}; {} with {record_bytes} bytes of records",
+            counted(partitions, "partition", "partitions")
         ),
         Source::StoppedNode => {
             warn_of_missing_writes(&report);
             format!(
-                "saved node {node} of cluster {cluster}, up to index {last}; {partitions} replicas with {record_bytes} bytes of records"
+                "saved node {node} of cluster {cluster}, up to index {last}; {} with {record_bytes} bytes of records",
+                counted(partitions, "replica", "replicas")
             )
         }
     };

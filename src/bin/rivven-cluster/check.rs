@@ -13,7 +13,7 @@ use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, S
 use rustix::fs::Access;
 use tokio::time::timeout;
 
-use crate::output::Failure;
+use crate::output::{Failure, counted};
 
 /// Maximum time to resolve a name. By default, a system waits five seconds for each name server that is down.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -57,8 +57,7 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
     match problems {
         0 => Ok(()),
-        1 => Err(Failure("found 1 problem; see above".to_owned())),
-        problems => Err(Failure(format!("found {problems} problems; see above"))),
+        problems => Err(Failure(format!("found {}; see above", counted(problems, "problem", "problems")))),
     }
 }
 

@@ -192,20 +192,22 @@ fn describe(joined: &Joined) -> Vec<String> {
         Joined::Admitted { is_inspected, replaces, silent_voters, kept, .. } => {
             let role = match replaces {
                 Some(former) => {
-                    format!("It replaces node {former}, which is removed when this node has caught up.")
+                    Some(format!("It replaces node {former}, which is removed when this node has caught up."))
                 }
-                None if *is_inspected => "It replaces no member.".to_owned(),
-                None => {
+                None if !*is_inspected => Some(
                     "The member is older than 0.1.3, so it has not checked the address; see `member list`."
-                        .to_owned()
-                }
+                        .to_owned(),
+                ),
+                // Nothing suggests that the operator expects a replacement.
+                None if silent_voters.is_empty() && kept.is_empty() => None,
+                None => Some("It replaces no member.".to_owned()),
             };
             let silent = silent_voters.iter().filter(|_| replaces.is_none()).map(|voter| {
                 format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards.")
             });
             let kept =
                 kept.iter().map(|path| format!("Files of the former node are kept in {}.", path.display()));
-            [role].into_iter().chain(silent).chain(kept).collect()
+            role.into_iter().chain(silent).chain(kept).collect()
         }
         Joined::Unconfirmed(_, reason) => {
             vec![format!("Nothing was changed, and the cluster has not confirmed this node: {reason}.")]

@@ -6,7 +6,7 @@ use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeRecord, N
 use serde::Serialize;
 
 use crate::access::{Access, id};
-use crate::output::{Failure, print_json};
+use crate::output::{Failure, counted, print_json};
 
 /// List and drain the nodes that host partitions; show the feature level.
 #[derive(clap::Args)]
@@ -191,7 +191,9 @@ fn print(explanation: &Explanation) {
             println!("session    {}, process {}, at {}", record.epoch, record.boot, record.address);
             let Explanation { replicas, in_sync, leads, .. } = explanation;
             println!(
-                "holds      {replicas} replicas, {in_sync} of them in sync, and leads {leads} partitions"
+                "holds      {}, {in_sync} in sync, and leads {}",
+                counted(replicas, "replica", "replicas"),
+                counted(leads, "partition", "partitions")
             );
         }
         None => println!("state      unknown: it has never registered, or its record was removed"),
@@ -223,7 +225,7 @@ fn print(explanation: &Explanation) {
         );
     }
     if explanation.flaps > 0 {
-        println!("flaps      it was fenced {} times recently", explanation.flaps);
+        println!("flaps      it was fenced {} recently", counted(explanation.flaps, "time", "times"));
     }
     if explanation.is_given_up {
         println!("replicas   move to other nodes, if any can host them");

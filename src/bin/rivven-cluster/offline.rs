@@ -13,7 +13,8 @@ use rivven_cluster::node::Durable;
 use serde_json::json;
 
 use crate::file::load;
-use crate::output::{Failure, print_json};
+use crate::output::{Failure, counted, print_json};
+use crate::status::describe_formation;
 
 /// Options that select a data directory.
 #[derive(clap::Args)]
@@ -99,10 +100,11 @@ pub struct InspectOptions {
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     let (path, owner) = options.place.find()?;
     let (durable, survey) = read(&path, &owner)?;
-    let told = describe(&owner, &durable, &survey);
+    let mut told = describe(&owner, &durable, &survey);
     if options.json {
         print_json(&told)?;
     } else {
+        told["standing"] = describe_formation(&durable.standing).into();
         print(&told, "");
     }
     Ok(())
@@ -178,6 +180,8 @@ fn print(value: &serde_json::Value, indent: &str) {
                 println!("{indent}{name}");
                 print(item, &format!("{indent}  "));
             }
+        } else if value.is_null() {
+            println!("{indent}{name:<24} none");
         } else {
             println!("{indent}{name:<24} {value}");
         }
@@ -216,9 +220,10 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
         println!("the state is in a database, which only the node's own binary can verify");
     }
     println!(
-        "no damage found: {} entries after a snapshot of {} bytes; {batches} batches of records, {bytes} bytes",
-        durable.entries.len(),
-        durable.snapshot.map_or(0, |snapshot| snapshot.state.len())
+        "no damage found: {} after a snapshot of {} bytes; {} of records, {bytes} bytes",
+        counted(durable.entries.len(), "entry", "entries"),
+        durable.snapshot.map_or(0, |snapshot| snapshot.state.len()),
+        counted(batches, "batch", "batches")
     );
     Ok(())
 }

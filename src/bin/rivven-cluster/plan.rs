@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::access::{Access, id, ids};
-use crate::output::{Failure, print_json};
+use crate::output::{Failure, counted, print_json};
 use crate::topic::NODES_COME_WITHIN;
 
 /// Preview, start and cancel a rebalance of partition replicas.
@@ -153,16 +153,14 @@ fn print_active(active: Option<&Active>) {
             (true, false) => "is being executed",
             (false, false) => "is not fully submitted yet",
         };
-        let (id, changes) = (plan.id, plan.changes.len());
-        println!(
-            "plan {id} {state}: {done} of {changes} changes done, {under_way} in progress, {waiting} waiting"
-        );
+        let (id, changes) = (plan.id, counted(plan.changes.len(), "change", "changes"));
+        println!("plan {id} {state}: {done} of {changes} done, {under_way} in progress, {waiting} waiting");
         if *is_paused {
             println!("some changes wait until a partition that has lost replicas can spare one again");
         }
         if !stale.is_empty() {
             println!(
-                "{} changes were skipped: their partitions have changed since the plan was made",
+                "changes that were skipped, because their partitions have changed since the plan was made: {}",
                 stale.len()
             );
         }
@@ -189,13 +187,16 @@ fn name(partition: PartitionId, metadata: &Metadata) -> String {
 
 fn print_planned(planned: &Plan, metadata: &Metadata) {
     let Plan { changes, certificate } = planned;
-    let proof = match certificate.proof {
-        Proof::Minimal => "no plan copies fewer",
-        Proof::Bounded => "another plan may copy fewer",
-    };
     let Certificate { moves, moves_bound, .. } = certificate;
-    println!("a new plan would change {} partitions and copy {moves} replicas", changes.len());
-    println!("certificate: any plan copies at least {moves_bound} replicas; {proof}");
+    let proof = match certificate.proof {
+        Proof::Minimal => "no plan copies fewer".to_owned(),
+        Proof::Bounded => format!("every plan copies at least {moves_bound}"),
+    };
+    println!(
+        "a new plan would change {} and copy {}; {proof}",
+        counted(changes.len(), "partition", "partitions"),
+        counted(moves, "replica", "replicas")
+    );
     let part = |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
     println!(
         "fullest node: {} times its share of replicas before, {} after; {} and {} times its share of leaders",

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::file::files_of;
 use crate::health::ProblemJson;
-use crate::output::{Failure, print_json};
+use crate::output::{Failure, counted, print_json};
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -144,7 +144,9 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
         let Integrity { scrub_rate, passes, remaining_bytes, repaired_batches, .. } = health.integrity;
         if scrub_rate > 0 {
             println!(
-                "scrub      {passes} passes, {remaining_bytes} bytes left in this one, {repaired_batches} batches repaired"
+                "scrub      {}, {remaining_bytes} bytes left in this one, {} repaired",
+                counted(passes, "pass", "passes"),
+                counted(repaired_batches, "batch", "batches")
             );
         }
         for alarm in health.alarms().into_iter().chain(health.problems.iter().map(ToString::to_string)) {
@@ -164,7 +166,10 @@ fn print_database(usage: DatabaseUsage) {
         println!("           {reader} retains {} bytes of commands", usage.retained_bytes);
     }
     if usage.dropped_readers > 0 {
-        println!("           {} readers were dropped, because they retained too much", usage.dropped_readers);
+        println!(
+            "           dropped {} that retained too much",
+            counted(usage.dropped_readers, "reader", "readers")
+        );
     }
 }
 
@@ -233,28 +238,31 @@ fn ids(voters: &VoterSet) -> String {
     ids.join(", ")
 }
 
-fn print(status: &Status) {
-    println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
-    match &status.formation {
-        FormationState::Fresh => println!("cluster    not formed: waiting for all peers"),
+/// Says whether a node belongs to a cluster, or what it waits for.
+pub fn describe_formation(formation: &FormationState) -> String {
+    match formation {
+        FormationState::Fresh => "not formed: waiting for all peers".to_owned(),
         FormationState::Pledged(voters) => {
-            println!("cluster    not formed: waiting for the initial members ({}) to agree", ids(voters))
+            format!("not formed: waiting for the initial members ({}) to agree", ids(voters))
         }
-        FormationState::Formed(voters) => println!("cluster    formed (initial members: {})", ids(voters)),
+        FormationState::Formed(voters) => format!("formed (initial members: {})", ids(voters)),
         FormationState::Joined { cluster, .. } => {
-            println!("cluster    formed (initial members: {}); this node joined later", ids(cluster))
+            format!("formed (initial members: {}); this node joined later", ids(cluster))
         }
         FormationState::Joining { cluster, repairs: false, .. } => {
-            println!("cluster    joining: waiting to be admitted (initial members: {})", ids(cluster));
+            format!("joining: waiting to be admitted (initial members: {})", ids(cluster))
         }
         FormationState::Joining { cluster, repairs: true, .. } => {
-            println!("cluster    disk damaged: waiting to rejoin (initial members: {})", ids(cluster));
+            format!("disk damaged: waiting to rejoin (initial members: {})", ids(cluster))
         }
-        FormationState::Damaged => {
-            println!("cluster    disk damaged: waiting for a member of its cluster")
-        }
-        FormationState::Removed => println!("cluster    removed: the id of this node must not be used again"),
+        FormationState::Damaged => "disk damaged: waiting for a member of its cluster".to_owned(),
+        FormationState::Removed => "removed: the id of this node must not be used again".to_owned(),
     }
+}
+
+fn print(status: &Status) {
+    println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
+    println!("cluster    {}", describe_formation(&status.formation));
     if let Some(refusal) = &status.refusal {
         let urgency = if status.raft.is_some() { "ATTENTION" } else { "CANNOT GO ON" };
         println!("           {urgency}: {refusal}");
