@@ -1,15 +1,16 @@
-//! `inspect` and `verify`: commands for the data directory of a stopped node.
+//! `inspect` and `verify`: commands for the data directory of a stopped node, and for a backup.
 
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use rivven_cluster::driver::backup::check_restored;
+use rivven_cluster::driver::backup::{Backup, check_restored};
 use rivven_cluster::driver::{
     Folder, Owner, ReadOnly, SegmentStorage, Storage, StorageError, Survey, SystemFolder,
     is_being_quarantined,
 };
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::Durable;
+use rivven_cluster::node::{Durable, Holdings};
 use serde_json::json;
 
 use crate::file::load;
@@ -188,16 +189,23 @@ fn print(value: &serde_json::Value, indent: &str) {
     }
 }
 
-/// Verify every checksum in the data directory of a stopped node.
+/// Verify every checksum in the data directory of a stopped node, or in a backup.
 ///
 /// Reads the snapshot, the Raft log and all records. Changes nothing.
 #[derive(clap::Args)]
 pub struct VerifyOptions {
     #[command(flatten)]
     place: DataDirOptions,
+    /// Verify this file from `backup` instead; `-` is standard input. Needs no configuration file.
+    #[arg(long, value_name = "FILE", conflicts_with = "data_dir")]
+    from: Option<PathBuf>,
 }
 
 pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
+    if let Some(from) = &options.from {
+        return verify_backup(from)
+            .map_err(|Failure(problem)| Failure(format!("{}: {problem}", from.display())));
+    }
     let (path, owner) = options.place.find()?;
     let (durable, survey) = read(&path, &owner)?;
     durable.check(owner.node)?;
@@ -224,6 +232,24 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
         counted(durable.entries.len(), "entry", "entries"),
         durable.snapshot.map_or(0, |snapshot| snapshot.state.len()),
         counted(batches, "batch", "batches")
+    );
+    Ok(())
+}
+
+/// Reads a backup as `restore` would, but writes nothing.
+fn verify_backup(from: &Path) -> Result<(), Failure> {
+    let backup = Backup::read(BufReader::new(crate::restore::input(from)?))?;
+    let Owner { cluster, node } = backup.owner().clone();
+    let (recovery, gaps) = backup.preview()?;
+    for gap in &gaps {
+        println!("MISSING: {gap}");
+    }
+    let Holdings { complete, partial, missing } = recovery.holdings(node)?;
+    println!(
+        "no damage found: cluster {cluster} from node {node}, up to index {}; partitions: {complete} complete, {} incomplete, {} missing",
+        recovery.last,
+        partial.len(),
+        missing.len()
     );
     Ok(())
 }

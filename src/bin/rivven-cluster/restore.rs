@@ -244,7 +244,8 @@ fn check_target(
     Ok(())
 }
 
-fn input(from: &Path) -> io::Result<Box<dyn Read>> {
+/// Opens the file of `--from`.
+pub fn input(from: &Path) -> io::Result<Box<dyn Read>> {
     Ok(if from == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(from)?) })
 }
 
