@@ -14,9 +14,10 @@ use rivven_cluster::quic::{
 
 use crate::file::files_of;
 use crate::output::Failure;
+use crate::waiting::watch_quorum;
 
 /// Default of `--timeout`.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options that select the cluster and the certificate.
 #[derive(clap::Args)]
@@ -113,7 +114,7 @@ impl Access {
         })
     }
 
-    /// Opens a client that discovers the leader.
+    /// Opens a client that discovers the leader. If no quorum answers it soon, that is reported on standard error.
     pub fn client(&self) -> Result<Client, Failure> {
         self.client_with(TIMEOUT)
     }
@@ -121,7 +122,9 @@ impl Access {
     /// Opens such a client for a command that has another default for `--timeout`.
     pub fn client_with(&self, default: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
-        let client = cluster.open(&cluster.credentials, self.timeout.unwrap_or(default))?;
+        let timeout = self.timeout.unwrap_or(default);
+        let client = cluster.open(&cluster.credentials, timeout)?;
+        watch_quorum(&client, &cluster.addresses, timeout);
         let Cluster { credentials, files, node, .. } = cluster;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));

@@ -9,14 +9,15 @@ use std::time::Duration;
 use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
-use rivven_cluster::id::PeerName;
+use rivven_cluster::id::{PartitionId, PeerName};
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 use tokio::io::AsyncWrite;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::offline::{DataDirOptions, open};
 use crate::output::{Failure, counted};
 use crate::recover::named;
+use crate::waiting::{NOTICE_AFTER, watch_quorum};
 use crate::{file, values};
 
 /// Maximum time to wait for a quorum before a stopped node is saved instead. It covers the election after that node's crash.
@@ -172,7 +173,7 @@ impl Options {
         let reason = match timeout(patience, client.metadata()).await {
             Ok(Ok(_)) => return self.of_cluster(&client, out).await,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no quorum answers within {} s", patience.as_secs()),
+            Err(_) => format!("no quorum answers within {} s", patience.as_secs_f64()),
         };
         client.close();
         Err(unavailable(reason))
@@ -180,6 +181,7 @@ impl Options {
 
     async fn of_cluster(&self, client: &Client, out: Option<&Path>) -> Result<Report, OnlineFailure> {
         let mut stream = Stream { out: tokio::io::stdout(), has_begun: false };
+        tokio::spawn(announce_leaderless(client.clone()));
         let report = match out {
             Some(path) => client.back_up_to_file(path, self.on_gap()).await,
             None => client.back_up(&mut stream, self.on_gap()).await,
@@ -239,8 +241,10 @@ impl Options {
     }
 
     fn open(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
-        let (credentials, config) = (files.read()?, ClientConfig { addresses, timeout: self.timeout });
+        let (credentials, config) =
+            (files.read()?, ClientConfig { addresses: addresses.clone(), timeout: self.timeout });
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
+        watch_quorum(&client, &addresses, self.timeout);
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         Ok(client)
     }
@@ -262,6 +266,17 @@ impl Options {
     fn explain(&self, error: BackupError) -> Failure {
         let is_of_file = matches!(error, BackupError::Io(_));
         if is_of_file { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
+    }
+}
+
+/// Names the partitions for which a backup waits. One that merely has much to copy stays silent.
+async fn announce_leaderless(client: Client) {
+    sleep(NOTICE_AFTER).await;
+    let Ok((_, metadata)) = client.metadata().await else { return };
+    let name = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
+    let partitions: Vec<(String, u32)> = metadata.leaderless().filter_map(name).collect();
+    if !partitions.is_empty() {
+        eprintln!("waiting for a leader of {}", named(&partitions));
     }
 }
 

@@ -14,9 +14,8 @@ use rustix::fs::Access;
 use tokio::time::timeout;
 
 use crate::output::{Failure, counted};
+use crate::waiting::announced;
 
-/// Maximum time to resolve a name. By default, a system waits five seconds for each name server that is down.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// Time after which the answer can only have come from another name server than the first.
 const SLOW: Duration = Duration::from_secs(2);
 
@@ -30,6 +29,9 @@ pub struct Options {
     /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
     #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     config: PathBuf,
+    /// Time to wait for DNS. A system usually waits 5 s for each name server that is down.
+    #[arg(long, default_value = "20s", value_parser = crate::values::duration, value_name = "TIME")]
+    timeout: Duration,
 }
 
 /// What was checked, and what was found or is wrong.
@@ -46,7 +48,8 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
         eprintln!("warning: {warning}");
     }
     let mut problems = 0;
-    for (what, found) in check_host(&file, credentials).into_iter().chain(check_names(&file).await) {
+    let names = announced("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
+    for (what, found) in check_host(&file, credentials).into_iter().chain(names) {
         match found {
             Ok(found) => eprintln!("{what}: {found}"),
             Err(problem) => {
@@ -65,7 +68,7 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 pub async fn warn(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
-    let names = timeout(SLOW, check_names(&file)).await.unwrap_or_default();
+    let names = timeout(SLOW, check_names(&file, Duration::MAX)).await.unwrap_or_default();
     for (what, found) in check_host(&file, Ok(credentials)).into_iter().chain(names) {
         if let Some(problem) = found.err() {
             eprintln!("warning: {what}: {problem}");
@@ -169,13 +172,13 @@ fn check_writable(path: &Path) -> Result<(), String> {
     })
 }
 
-async fn check_names(file: &NodeFile) -> Vec<Finding> {
+async fn check_names(file: &NodeFile, patience: Duration) -> Vec<Finding> {
     let NodeFile { settings, runnable: own, .. } = file;
     let gossips_with = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossips_with).map(|peer| (format!("peer {peer}"), peer));
     let advertised = format!("advertise_address {}", own.advertise_address);
     let names = file.own_address().ok().map(|own| (advertised.clone(), own)).into_iter().chain(peers);
-    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address));
+    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, patience));
     let lookups: Vec<_> = names.map(|(what, name)| (what, look_up(name))).collect();
     let mut findings = Vec::new();
     for (what, lookup) in lookups {
@@ -201,10 +204,10 @@ async fn check_names(file: &NodeFile) -> Vec<Finding> {
 }
 
 /// Resolves a name, and checks that it has an address of a family on which the node listens.
-async fn resolve(name: PeerName, bind: SocketAddr) -> Result<String, String> {
+async fn resolve(name: PeerName, bind: SocketAddr, patience: Duration) -> Result<String, String> {
     let began = Instant::now();
-    let found = timeout(PATIENCE, SystemResolver.resolve(&name)).await;
-    let found = found.map_err(|_| format!("no name server answers within {} s", PATIENCE.as_secs()))?;
+    let found = timeout(patience, SystemResolver.resolve(&name)).await;
+    let found = found.map_err(|_| format!("no name server answers within {} s", patience.as_secs_f64()))?;
     let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
     let fits =
         |address: &SocketAddr| bind.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind.is_ipv4();

@@ -11,6 +11,7 @@ use rivven_cluster::quic::{JoinConfig, JoinToken};
 use tokio::time::sleep;
 
 use crate::output::Failure;
+use crate::waiting::announced;
 use crate::{access, check, file, values};
 
 /// Pause between two attempts of `run --join`.
@@ -169,7 +170,9 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     config.replaces = options.replace.map(access::id).transpose()?;
     config.timeout = options.timeout;
     config.verifies_address = !options.no_verify;
-    let joined = folder.ensure_member(&config, &node).await?;
+    let members: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
+    let what = format!("the cluster at {} to admit this node", members.join(", "));
+    let joined = announced(&what, folder.ensure_member(&config, &node)).await?;
     if config.verifies_address {
         check::warn(&folder.file()).await;
     }

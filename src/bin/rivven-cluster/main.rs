@@ -54,9 +54,11 @@ mod signals;
 mod snapshot;
 mod status;
 mod supervisor;
+mod target;
 mod token;
 mod topic;
 mod values;
+mod waiting;
 
 use core::pin::Pin;
 use std::fs::File;
@@ -188,7 +190,9 @@ fn main() -> ExitCode {
     if !handles_signals {
         signals::end_as_first_process();
     }
+    let is_health = matches!(arguments.command, Command::Health(_));
     let done = start(arguments.command);
+    let done = if is_health { done } else { done.map_err(waiting::with_advice) };
     let code = done.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
         // The exit code reports the failure even if nothing reads standard error.
         LOG.say(format!("error: {failure}\n").into_bytes());

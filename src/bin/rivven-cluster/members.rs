@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::access::{Access, id};
 use crate::file::settings;
 use crate::output::{Failure, print_json};
+use crate::waiting::announced;
 
 /// List, add, promote, demote and remove Raft members, and cancel pending joins.
 #[derive(clap::Args)]

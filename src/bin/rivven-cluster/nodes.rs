@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::access::{Access, id};
 use crate::output::{Failure, counted, print_json};
+use crate::waiting::announced;
 
 /// List and drain the nodes that host partitions; show the feature level.
 #[derive(clap::Args)]
@@ -26,6 +27,8 @@ enum Action {
         json: bool,
     },
     /// Move all replicas off a node, and assign it no new ones. Needs an operator certificate.
+    ///
+    /// Returns when the drain has begun. `plan show` shows its progress.
     Drain {
         #[command(flatten)]
         access: Access,
@@ -117,7 +120,8 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
     let supported = metadata.nodes().map(|(_, record)| record.features).min().filter(|_| has_partitions);
     let to = supported.unwrap_or(FEATURE_LEVEL);
     if raise && to > from {
-        client.raise_feature_level_to(to).await?;
+        announced("all nodes to report the level that they support", client.raise_feature_level_to(to))
+            .await?;
         println!(
             "the cluster is now at feature level {to}; nodes that support only a lower level can no longer start"
         );

@@ -1,6 +1,7 @@
 //! `plan`: shows, starts and cancels plans that move replicas between nodes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::controller::{Move, MoveList};
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 use crate::access::{Access, id, ids};
 use crate::output::{Failure, counted, print_json};
 use crate::topic::NODES_COME_WITHIN;
+use crate::waiting::announced;
 
 /// Preview, start and cancel a rebalance of partition replicas.
 #[derive(clap::Args)]
@@ -36,6 +38,8 @@ enum Action {
         json: bool,
     },
     /// Compute a plan and execute it. Needs an operator certificate.
+    ///
+    /// First waits for nodes that have just joined, for 10 s or --timeout. Returns when the moves have begun.
     Start {
         #[command(flatten)]
         access: Access,
@@ -96,7 +100,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
         }
         Action::Start { access } => {
             let (client, manager) = access.as_operator().partitions().await?;
-            wait_for_new_nodes(&client, &manager).await?;
+            wait_for_new_nodes(&client, &manager, access.timeout).await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
                 None => println!("nothing to move: a new plan would change no partition"),
@@ -124,9 +128,13 @@ fn extra(text: &str) -> Result<PlanNode, Failure> {
 }
 
 /// Gives the nodes that have just joined the time to become active, so that the plan includes them.
-async fn wait_for_new_nodes(client: &Client, manager: &PartitionManager) -> Result<(), Failure> {
+async fn wait_for_new_nodes(
+    client: &Client,
+    manager: &PartitionManager,
+    limit: Option<Duration>,
+) -> Result<(), Failure> {
     // A join that completes meanwhile is in the second list.
-    let joins = client.cluster_health().await?.pending_joins;
+    let joins = client.pending_joins().await?;
     let members = client.members().await?.members;
     let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();
     nodes.extend(members.iter().map(|member| member.node));
@@ -135,7 +143,8 @@ async fn wait_for_new_nodes(client: &Client, manager: &PartitionManager) -> Resu
         let is_empty = |node| metadata.partitions_of(node).next().is_none();
         nodes.into_iter().filter(|node| is_active(*node) || is_empty(*node)).count()
     });
-    if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(expected)).await.is_err() {
+    let active = announced("new nodes to become active", manager.wait_for_nodes(expected));
+    if timeout(limit.unwrap_or(NODES_COME_WITHIN), active).await.is_err() {
         eprintln!("note: the plan leaves out the nodes that are not active; see `node list`");
     }
     Ok(())

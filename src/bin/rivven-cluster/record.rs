@@ -2,25 +2,26 @@
 
 use rivven_cluster::quic::Recorded;
 
-use crate::access::Access;
-use crate::file::settings;
+use crate::access::TIMEOUT;
 use crate::output::Failure;
+use crate::target::{Target, TargetOptions};
+use crate::waiting::announced;
 
 /// Save the flight recording of a running node.
 ///
-/// The node that the configuration file describes writes its latest inputs to `flights` in its data directory. Read the
-/// file with `rivven-sim replay --flight` or `rivven-sim report --flight`.
+/// The node writes its latest inputs to `flights` in its data directory. Read the file with `rivven-sim replay --flight`
+/// or `rivven-sim report --flight`. Needs the certificate of a node or an operator.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
-    access: Access,
+    target: TargetOptions,
 }
 
-pub async fn record(options: &Options) -> Result<(), Failure> {
-    let (_, runnable) = settings(&options.access.config)?;
-    let client = options.access.client()?;
-    let Recorded { path, steps, bytes } = client.write_flight(&runnable.advertise_address).await?;
+pub async fn record(Options { target }: &Options) -> Result<(), Failure> {
+    let Target { client, address, .. } = target.open(target.access.timeout.unwrap_or(TIMEOUT)).await?;
+    let what = format!("{address} to write its recording");
+    let Recorded { path, steps, bytes } = announced(&what, client.write_flight(&address)).await?;
     client.close();
-    println!("recorded {steps} steps, {bytes} bytes, on {}: {path}", runnable.advertise_address);
+    println!("recorded {steps} steps, {bytes} bytes, on {address}: {path}");
     Ok(())
 }

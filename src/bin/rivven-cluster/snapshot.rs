@@ -1,24 +1,34 @@
 //! `snapshot`: makes a running node take a snapshot.
 
-use crate::access::Access;
-use crate::file::settings;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::access::TIMEOUT;
 use crate::output::Failure;
+use crate::target::{Target, TargetOptions};
+use crate::waiting::announced;
 
 /// Make a running node take a snapshot now.
 ///
-/// Waits until the node that the configuration file describes has the snapshot on disk. After a restart, the node
-/// starts from the snapshot and does not replay earlier commands.
+/// Waits until the node has the snapshot on disk. After a restart, the node starts from the snapshot and does not replay
+/// earlier commands. Needs the certificate of a node or an operator.
 #[derive(clap::Args)]
+#[command(mut_arg("timeout", |arg| arg.help("Time to wait for the snapshot [default: no limit while the node answers]")))]
 pub struct Options {
     #[command(flatten)]
-    access: Access,
+    target: TargetOptions,
 }
 
-pub async fn snapshot(options: &Options) -> Result<(), Failure> {
-    let (_, runnable) = settings(&options.access.config)?;
-    let client = options.access.client()?;
-    let index = client.snapshot(&runnable.advertise_address).await?;
+pub async fn snapshot(Options { target }: &Options) -> Result<(), Failure> {
+    let limit = target.access.timeout;
+    let Target { client, address, .. } = target.open(limit.unwrap_or(TIMEOUT)).await?;
+    let what = format!("{address} to write its snapshot");
+    let index = timeout(limit.unwrap_or(Duration::MAX), announced(&what, client.snapshot(&address))).await;
     client.close();
-    println!("{} has a snapshot of index {index}", runnable.advertise_address);
+    let index = index.map_err(|_| {
+        Failure(format!("timed out while waiting for {what}; `status` shows whether it still does"))
+    })??;
+    println!("{address} has a snapshot of index {index}");
     Ok(())
 }

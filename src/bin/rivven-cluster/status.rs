@@ -1,62 +1,46 @@
 //! `status`: shows the state of a node, as text or JSON.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{
     GossipMember, Health, Integrity, LinkState, MachineStatus, NotReady, Status, Unfitness,
 };
-use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use rivven_cluster::state_machine::DatabaseUsage;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use crate::file::files_of;
 use crate::health::ProblemJson;
 use crate::output::{Failure, counted, print_json};
+use crate::target::{Target, TargetOptions};
+use crate::waiting::announced;
 
+/// Default of `--timeout`.
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Show the status of a running node.
 ///
-/// Queries the node at the advertise_address of the configuration file, and retries until the timeout.
+/// Queries the node of the configuration file, or the one that --node names, and retries until the timeout. Needs no quorum.
 #[derive(clap::Args)]
+#[command(mut_arg("timeout", |arg| arg.help("Time to wait for a response, such as `10s` [default: 3s]")))]
 pub struct Options {
-    /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
-    config: PathBuf,
+    #[command(flatten)]
+    target: TargetOptions,
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Time to wait for a response.
-    #[arg(long, default_value = "3s", value_parser = crate::values::duration, value_name = "TIME")]
-    timeout: Duration,
     /// Fail unless the node is ready: caught up, in its intended role, and in sync for its partitions.
     #[arg(long)]
     ready: bool,
-    /// Certificate and key to use instead of the node's, as a path without extension.
-    #[arg(long, value_name = "PATH")]
-    operator: Option<PathBuf>,
 }
 
 pub async fn status(options: &Options) -> Result<(), Failure> {
-    let file = NodeFile::read(&options.config)?;
-    let NodeFile { settings, runnable, .. } = &file;
-    let files = match &options.operator {
-        Some(holder) => files_of(holder, &runnable.tls),
-        None => runnable.tls.files(),
-    };
-    let credentials = settings.credentials(&options.config, &files)?;
-    let address = runnable.advertise_address.clone();
-    let patience = options.timeout;
-    let config = ClientConfig { addresses: vec![address.clone()], timeout: patience };
-    let client = Client::open(&Environment::for_client()?, &credentials, config)?;
-    file.direct(&client);
+    let patience = options.target.access.timeout.unwrap_or(TIMEOUT);
+    let Target { client, address, data_dir } = options.target.open(patience).await?;
     let mut last = "it does not answer".to_owned();
     let status = timeout(patience, async {
         loop {
@@ -67,8 +51,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             sleep(PAUSE).await;
         }
     });
-    let status = status.await;
-    let last = StartReport::read(&runnable.data_dir).unwrap_or(last);
+    let status = announced(&format!("{address} to answer"), status).await;
+    let last = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last);
     let status =
         status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", patience.as_secs_f64())))?;
     let machine =

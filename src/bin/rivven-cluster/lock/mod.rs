@@ -37,6 +37,7 @@ use crate::kv::{ABSENT, bytes, print_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
 use crate::values::duration;
+use crate::waiting::{announced, with_advice};
 
 /// Exit code if the lock was not free in time.
 const NOT_FREE: u8 = 123;
@@ -72,15 +73,17 @@ Signals are forwarded to all of them, and they are killed if this process is kil
 Orphaned descendants are tracked only on Linux.
 
 Exit codes: that of the command, 128 + N after signal N, or
-  123  the lock was not acquired within --wait, so the command was not started
+  123  the lock was not acquired within --wait or --timeout, so the command was not started
   124  the lease was lost, so the command and its descendants were killed
   125  the command was not started; standard error has the reason
   126  the command cannot be executed
   127  the command was not found";
 
+const TIMEOUT_HELP: &str = "Time to wait for the cluster to answer [default: 30s], and the default of --wait. It does not limit the command";
+
 /// Run a command while holding a distributed lock.
 #[derive(clap::Args)]
-#[command(after_help = HELP)]
+#[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct LockOptions {
     #[command(flatten)]
     access: Access,
@@ -103,7 +106,7 @@ pub struct LockOptions {
 ///
 /// Without a command, prints the fencing token and stays the leader until interrupted.
 #[derive(clap::Args)]
-#[command(after_help = HELP)]
+#[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct ElectOptions {
     #[command(flatten)]
     access: Access,
@@ -128,7 +131,7 @@ struct LeaseOptions {
     /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
     #[arg(long, default_value = "10s", value_parser = lifetime, value_name = "TIME")]
     ttl: Duration,
-    /// Maximum time to wait, such as `30s` or `5m`; `0` fails immediately [default: no limit].
+    /// Maximum time to wait for other holders, such as `5m`; `0` fails immediately [default: --timeout, or no limit].
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
     /// Print a JSON line when the lock is held, released or lost (to standard error if there is a command).
@@ -172,6 +175,14 @@ impl LockKind {
         }
     }
 
+    /// Returns the name of the subcommand.
+    fn command(&self) -> &'static str {
+        match self {
+            LockKind::Lock | LockKind::SharedLock => "lock",
+            LockKind::Leadership(_) => "elect",
+        }
+    }
+
     async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
             LockKind::Lock => lease.lock(name).await,
@@ -211,7 +222,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
 /// Returns an exit code that differs from those of most commands, if this process failed.
 fn exit(ended: Result<u8, Failure>) -> ExitCode {
     let code = ended.unwrap_or_else(|failure| {
-        eprintln!("error: {failure}");
+        eprintln!("error: {}", with_advice(failure));
         NOT_HELD
     });
     ExitCode::from(code)
@@ -244,7 +255,8 @@ async fn hold(
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&PASSED_ON)?;
     let client = access.client()?;
-    let waited = Wait { client: &client, name, wish, terms, command }.turn(&mut signals).await?;
+    let gives_up = terms.wait.or(access.timeout).map(|wait| Instant::now() + wait);
+    let waited = Wait { client: &client, name, wish, terms, command }.turn(gives_up, &mut signals).await?;
     let held = match waited {
         WaitOutcome::Held(held) => held,
         WaitOutcome::Signalled(signal) => {
@@ -253,7 +265,7 @@ async fn hold(
         }
         WaitOutcome::NotFree => {
             client.close();
-            eprintln!("error: {name:?} is not free; `lock {name:?} --show` lists its holders");
+            eprintln!("error: {name:?} is not free; `{} {name:?} --show` lists its holders", wish.command());
             return Ok(NOT_FREE);
         }
     };
@@ -317,8 +329,7 @@ struct Wait<'a> {
 
 impl Wait<'_> {
     /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
-    async fn turn(&self, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
-        let gives_up = self.terms.wait.map(|wait| Instant::now() + wait);
+    async fn turn(&self, gives_up: Option<Instant>, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
         let (mut has_reached, mut is_away) = (false, false);
         loop {
             let opened = tokio::select! {
@@ -363,7 +374,13 @@ impl Wait<'_> {
         let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_timeout(patience));
         let entered = async {
             describe(&lease, self.command).await;
-            self.wish.enter(&patient, self.name).await
+            let entered = self.wish.enter(&patient, self.name);
+            // With a command, a script reads the JSON lines from standard error.
+            if self.terms.json && !self.command.is_empty() {
+                return entered.await;
+            }
+            let (name, show) = (self.name, self.wish.command());
+            announced(&format!("the holder of {name:?}; `{show} {name:?} --show` names it"), entered).await
         };
         let waited = tokio::select! {
             held = entered => match held {

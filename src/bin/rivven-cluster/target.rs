@@ -1,0 +1,87 @@
+//! Selects the one node that `status`, `snapshot` and `record` address. This needs no quorum.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::quic::Client;
+
+use crate::access::{Access, Cluster, id, ids};
+use crate::output::Failure;
+use crate::waiting::announced;
+
+/// Options that select a node and the certificate.
+#[derive(clap::Args)]
+pub struct TargetOptions {
+    #[command(flatten)]
+    pub access: Access,
+    /// Node to ask, by ID or as host:port [default: the node of the configuration file].
+    #[arg(long, value_name = "ID|ADDRESS", value_parser = parse)]
+    node: Option<Selector>,
+}
+
+#[derive(Clone)]
+enum Selector {
+    Id(NodeId),
+    Address(PeerName),
+}
+
+fn parse(text: &str) -> Result<Selector, String> {
+    if let Ok(number) = text.parse() {
+        return id(number).map(Selector::Id).map_err(|failure| failure.0);
+    }
+    text.parse().map(Selector::Address).map_err(|error| format!("{error}; or the ID of a node"))
+}
+
+/// A node, and a client that can ask it.
+pub struct Target {
+    pub client: Client,
+    pub address: PeerName,
+    /// The node's data directory, if the configuration file is its own.
+    pub data_dir: Option<PathBuf>,
+}
+
+impl TargetOptions {
+    /// Opens a client with this timeout, and finds the address of the node.
+    pub async fn open(&self, timeout: Duration) -> Result<Target, Failure> {
+        let cluster = self.access.cluster()?;
+        let client = cluster.open(&cluster.credentials, timeout)?;
+        let address = self.address(&cluster, &client).await?;
+        let own = cluster.node.map(|file| file.runnable).filter(|own| own.advertise_address == address);
+        Ok(Target { client, address, data_dir: own.map(|own| own.data_dir) })
+    }
+
+    async fn address(&self, cluster: &Cluster, client: &Client) -> Result<PeerName, Failure> {
+        match (&self.node, &cluster.node) {
+            (Some(Selector::Address(address)), _) => Ok(address.clone()),
+            (Some(Selector::Id(node)), Some(file)) if *node == file.settings.node_id => {
+                Ok(file.runnable.advertise_address.clone())
+            }
+            (Some(Selector::Id(node)), _) => look_up(client, *node).await,
+            (None, Some(file)) => Ok(file.runnable.advertise_address.clone()),
+            (None, None) => {
+                let addresses: Vec<&str> = cluster.addresses.iter().map(PeerName::as_str).collect();
+                Err(Failure(format!(
+                    "a client's file belongs to no node: pass --node with an ID, or with an address such as {}",
+                    addresses.join(", ")
+                )))
+            }
+        }
+    }
+}
+
+/// Asks any member for the address of a node.
+async fn look_up(client: &Client, node: NodeId) -> Result<PeerName, Failure> {
+    let what = format!("a member that knows the address of node {node}");
+    let members = announced(&what, client.members_of_any_node()).await;
+    let members =
+        members.map_err(|error| Failure(format!("cannot find the address of node {node}: {error}")))?;
+    let member = members.members.iter().find(|member| member.node == node);
+    member.and_then(|member| member.address.clone()).ok_or_else(|| {
+        let known: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
+        Failure(format!(
+            "the address of node {node} is unknown, and the members are {}: pass its address as --node",
+            ids(&known)
+        ))
+    })
+}

@@ -1,0 +1,81 @@
+//! Says on standard error what a command waits for, once it has waited for 1.5 s.
+//!
+//! Most commands wait only for a quorum. The client retries silently, and a slow answer looks like a long poll or a held
+//! lock. So [`watch_quorum`] sends a linearizable read beside the command, and reports if that gets no answer. A command
+//! that also waits for something else wraps that wait in [`announced`].
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::quic::{Client, ClientError};
+use tokio::time::sleep;
+
+use crate::output::Failure;
+
+/// Time after which a wait is reported.
+pub const NOTICE_AFTER: Duration = Duration::from_millis(1500);
+
+/// Whether the wait for a quorum was reported, and has not ended.
+static LACKS_QUORUM: AtomicBool = AtomicBool::new(false);
+
+/// Runs `work`, and prints `waiting for {what}` if it takes long.
+pub async fn announced<T>(what: &str, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    tokio::select! {
+        biased;
+        done = &mut work => return done,
+        () = pass(NOTICE_AFTER) => eprintln!("waiting for {what}"),
+    }
+    work.await
+}
+
+/// Reports in the background if no quorum answers a new client, which knows these addresses and has this timeout.
+pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) {
+    let client = client.with_timeout(Duration::MAX);
+    let addresses = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");
+    let third = NOTICE_AFTER.min(timeout / 4 * 3) / 3;
+    tokio::spawn(async move {
+        // Most commands have ended by then, and cost no further request.
+        pass(third).await;
+        let mut read = pin!(client.own_grants());
+        let obstacle = async {
+            let mut notice = pin!(pass(third * 2));
+            tokio::select! {
+                _ = client.members_of_any_node() => notice.await,
+                () = &mut notice => return format!("a member: none answers at {addresses}"),
+            }
+            "a leader with a quorum of the voters".to_owned()
+        };
+        // A refusal is an answer, too, and the command reports its own.
+        tokio::select! {
+            biased;
+            _ = &mut read => return,
+            obstacle = obstacle => eprintln!("waiting for {obstacle}"),
+        }
+        LACKS_QUORUM.store(true, Ordering::Relaxed);
+        if read.await != Err(ClientError::Closed) {
+            LACKS_QUORUM.store(false, Ordering::Relaxed);
+        }
+    });
+}
+
+/// Adds the next step to the error of a command that has found no quorum.
+pub fn with_advice(failure: Failure) -> Failure {
+    if !LACKS_QUORUM.load(Ordering::Relaxed) {
+        return failure;
+    }
+    Failure(format!(
+        "{}\nNo quorum has answered; `rivven-cluster health` shows the state of each node.",
+        failure.0
+    ))
+}
+
+/// Sleeps in steps, so that a prompt or a full pipe, which blocks the runtime, does not count as a wait for the cluster.
+async fn pass(time: Duration) {
+    const STEPS: u32 = 10;
+    for _ in 0..STEPS {
+        sleep(time / STEPS).await;
+    }
+}
