@@ -46,6 +46,7 @@ mod policy;
 mod record;
 mod records;
 mod recover;
+mod removal;
 mod restore;
 mod resume;
 mod run;

@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_cluster::Client;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{MemberStatus, Members, Part, PendingJoin};
+use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::{Change, Step};
-use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
 use crate::access::{Access, id};
+use crate::confirm::Confirmation;
 use crate::file::settings;
 use crate::output::{Failure, print_json};
+use crate::removal::Consequences;
 use crate::waiting::announced;
 
 /// List, add, promote, demote and remove Raft members, and cancel pending joins.
@@ -56,6 +57,8 @@ enum Action {
         /// Voter to remove in the same change. Can be repeated.
         #[arg(long)]
         remove: Vec<u64>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Demote voters to standby learners. Needs an operator certificate.
     ///
@@ -71,13 +74,15 @@ enum Action {
     /// Remove members permanently; their IDs cannot be reused. Needs an operator certificate.
     ///
     /// A running node that has the only complete copy of a partition is not removed: drain it first. A node that is down
-    /// is removed, with a warning that names such partitions.
+    /// is removed after a warning that names such partitions. On a terminal, the command then asks for confirmation.
     Remove {
         #[command(flatten)]
         access: Access,
         /// IDs of the members.
         #[arg(required = true)]
         nodes: Vec<u64>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Cancel a pending join or replacement. Needs an operator certificate.
     ///
@@ -105,7 +110,7 @@ pub struct TransferOptions {
 /// Remove a node from its cluster permanently, using its own certificate.
 ///
 /// Removes the node that the configuration file describes. Its process then exits by itself. Drain it first if it has
-/// the only complete copy of a partition.
+/// the only complete copy of a partition. On a terminal, the command asks for confirmation.
 #[derive(clap::Args)]
 pub struct LeaveOptions {
     /// Configuration file of the node that leaves [default: $RIVVEN_CONFIG, or rivven/node.yaml].
@@ -114,56 +119,94 @@ pub struct LeaveOptions {
     /// Time to wait for the cluster to answer, such as `5s` [default: 30s].
     #[arg(long, value_name = "TIME", value_parser = crate::values::duration)]
     timeout: Option<Duration>,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub async fn members(options: &Options) -> Result<(), Failure> {
-    let (access, steps) = match &options.action {
+    let (access, steps, confirmation) = match &options.action {
         Action::List { access, json } => return list(access, *json).await,
         Action::Cancel { access, node } => return cancel(access, id(*node)?).await,
         Action::Add { access, node, address, learner } => {
-            let client = access.as_operator().client()?;
-            let address: PeerName = address.parse()?;
-            let members = client.add_member(id(*node)?, address, !learner).await?;
-            client.close();
-            print(&members);
-            return Ok(());
+            return add(access, id(*node)?, address.parse()?, !learner).await;
         }
-        Action::Promote { access, nodes, remove } => {
+        Action::Promote { access, nodes, remove, confirmation } => {
             let promoted = steps(nodes, Step::Promote)?;
-            (access, [promoted, steps(remove, Step::Remove)?].concat())
+            (access, [promoted, steps(remove, Step::Remove)?].concat(), Some(confirmation))
         }
-        Action::Demote { access, nodes } => (access, steps(nodes, Step::Demote)?),
-        Action::Remove { access, nodes } => (access, steps(nodes, Step::Remove)?),
+        Action::Demote { access, nodes } => (access, steps(nodes, Step::Demote)?, None),
+        Action::Remove { access, nodes, confirmation } => {
+            (access, steps(nodes, Step::Remove)?, Some(confirmation))
+        }
     };
-    let client = access.as_operator().client()?;
-    let members = change(&client, steps).await?;
-    client.close();
-    print(&members);
+    let (client, members) = reach_leader(&access.as_operator()).await?;
+    let consequences = warn_of_removals(&client, &members, &steps).await?;
+    if let Some(confirmation) = confirmation.filter(|_| !consequences.losses.is_empty()) {
+        confirmation
+            .ask("The removal is permanent, and the cluster loses the records that no other member has.")?;
+    }
+    print(&change(&client, steps).await?);
     Ok(())
 }
 
-/// Changes the members, and warns of the partitions that the removed ones take with them.
-async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
-    let leavers: Vec<NodeId> = Change::Steps(steps.clone()).leavers().collect();
-    // A node that has removed itself may no longer read the metadata. If this read fails, the change reports the reason.
-    let before = if leavers.is_empty() { None } else { client.metadata().await.ok() };
-    let members = client.change_members(steps).await?;
-    let Some((_, metadata)) = before else { return Ok(members) };
-    let stays = |node: NodeId| members.members.iter().any(|member| member.node == node);
-    for node in leavers {
-        let mut topics: SortedMap<&str, Vec<String>> = SortedMap::new();
-        for (topic, number) in metadata.partitions_lost_with(node, stays) {
-            topics.entry(topic).or_default().push(number.to_string());
-        }
-        for (topic, numbers) in topics {
-            eprintln!(
-                "warning: no member but node {node} had a complete copy of these partitions of topic {topic:?}: {}; they have \
-                 no leader until you run `topic elect {topic} --unsafe`, which works once node {node} is fenced",
-                numbers.join(", ")
-            );
-        }
+/// Opens a client, and returns the leader's view of the members.
+///
+/// Without a leader, each of the requests of a change would wait for the whole timeout.
+async fn reach_leader(access: &Access) -> Result<(Client, Members), Failure> {
+    let client = access.client()?;
+    let members = client.members().await?;
+    if !is_from_leader(&members) {
+        return Err(Failure("no leader answers, so nothing was changed".to_owned()));
     }
+    Ok((client, members))
+}
+
+/// Returns whether the leader itself has answered. A follower can still name one that is gone.
+fn is_from_leader(members: &Members) -> bool {
+    members.members.iter().any(|member| member.matched.is_some())
+}
+
+/// Prints what the topics lose with the members that the steps remove.
+async fn warn_of_removals(
+    client: &Client,
+    members: &Members,
+    steps: &[Step],
+) -> Result<Consequences, Failure> {
+    let leavers: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
+    if leavers.iter().all(|node| members.removed.contains(node)) {
+        return Ok(Consequences::default());
+    }
+    let consequences = match client.metadata().await {
+        Ok((_, metadata)) => Consequences::of(&leavers, members, &metadata),
+        Err(error @ ClientError::Unavailable(_)) => return Err(error.into()),
+        // The change reports why this certificate is refused.
+        Err(_) => Consequences::default(),
+    };
+    for warning in consequences.losses.iter().chain(&consequences.outages) {
+        eprintln!("warning: {warning}");
+    }
+    Ok(consequences)
+}
+
+/// Changes the members, and closes the client.
+async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
+    let what = if steps.iter().any(|step| matches!(step, Step::Promote(_))) {
+        "the learners to catch up, and for the change to be committed"
+    } else {
+        "the leader to accept and commit the change"
+    };
+    let members = announced(what, client.change_members(steps)).await?;
+    client.close();
     Ok(members)
+}
+
+async fn add(access: &Access, node: NodeId, address: PeerName, votes: bool) -> Result<(), Failure> {
+    let (client, _) = reach_leader(&access.as_operator()).await?;
+    let added = client.add_member(node, address, votes);
+    let members = announced("the leader to accept and commit the change", added).await?;
+    client.close();
+    print(&members);
+    Ok(())
 }
 
 /// The output of `member list --json`.
@@ -178,7 +221,12 @@ struct MemberList {
 async fn list(access: &Access, json: bool) -> Result<(), Failure> {
     let client = access.client()?;
     let members = client.members().await?;
-    let pending_joins = if members.leader.is_some() { client.pending_joins().await? } else { Vec::new() };
+    let pending_joins = if is_from_leader(&members) {
+        client.pending_joins().await?
+    } else {
+        eprintln!("warning: no leader answers, so this list may be out of date; see `rivven-cluster health`");
+        Vec::new()
+    };
     client.close();
     if json {
         return print_json(&MemberList { members, pending_joins });
@@ -191,8 +239,8 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
 }
 
 async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
-    let client = access.as_operator().client()?;
-    let (members, pending) = (client.members().await?, client.pending_joins().await?);
+    let (client, members) = reach_leader(&access.as_operator()).await?;
+    let pending = client.pending_joins().await?;
     let part = members.members.iter().find(|member| member.node == node).map(|member| member.part);
     // An interrupted cancellation leaves a learner that has never answered.
     let is_idle =
@@ -206,7 +254,7 @@ async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
         };
         return Err(Failure(format!("node {node} {advice}")));
     }
-    let members = client.cancel_join(node).await?;
+    let members = announced("the leader to remove the node", client.cancel_join(node)).await?;
     client.close();
     println!("cancelled the join of node {node}");
     print(&members);
@@ -214,8 +262,9 @@ async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
 }
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
-    let client = options.access.as_operator().client()?;
-    let leader = client.transfer_leadership(options.to.map(id).transpose()?).await?;
+    let to = options.to.map(id).transpose()?;
+    let (client, _) = reach_leader(&options.access.as_operator()).await?;
+    let leader = announced("the new leader to take over", client.transfer_leadership(to)).await?;
     client.close();
     if let Some(leader) = &leader {
         println!("node {leader} leads");
@@ -225,11 +274,15 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let access = Access { config: options.config.clone(), operator: None, timeout: options.timeout };
-    let (settings, _) = settings(&options.config)?;
-    let client = access.client()?;
-    let members = change(&client, vec![Step::Remove(settings.node_id)]).await?;
-    client.close();
-    println!("node {} has left the cluster; its id must not be used again", settings.node_id);
+    let node = settings(&options.config)?.0.node_id;
+    let (client, members) = reach_leader(&access).await?;
+    let steps = vec![Step::Remove(node)];
+    warn_of_removals(&client, &members, &steps).await?;
+    options.confirmation.ask(&format!(
+        "Node {node} leaves its cluster permanently, and stops. Its ID and its data can never be used again."
+    ))?;
+    let members = change(&client, steps).await?;
+    println!("node {node} has left the cluster; its id must not be used again");
     print(&members);
     Ok(())
 }

@@ -1,0 +1,58 @@
+//! Finds out what the topics lose when members are removed.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::Members;
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::sorted_map::SortedMap;
+
+/// The consequences of a removal, as warnings for the operator.
+#[derive(Default)]
+pub struct Consequences {
+    /// Partitions whose only complete copy is on a removed node.
+    pub losses: Vec<String>,
+    /// Topics that keep their records, but stop accepting writes.
+    pub outages: Vec<String>,
+}
+
+impl Consequences {
+    pub fn of(leavers: &[NodeId], members: &Members, metadata: &Metadata) -> Consequences {
+        let stays = |node: NodeId| {
+            !leavers.contains(&node) && members.members.iter().any(|member| member.node == node)
+        };
+        let losses = leavers.iter().flat_map(|node| losses(*node, stays, metadata)).collect();
+        let mut blocked = BTreeSet::new();
+        for (id, partition) in metadata.all_partitions() {
+            let Some(topic) = metadata.topic(id.topic) else { continue };
+            let kept = partition.in_sync.iter().filter(|node| stays(**node)).count();
+            let is_affected = leavers.iter().any(|node| partition.replicas.contains(node));
+            if is_affected && (1..partition.min_in_sync(topic.spec.min_in_sync)).contains(&kept) {
+                blocked.insert(topic.spec.name.as_str());
+            }
+        }
+        let outage = |topic: &str| {
+            format!(
+                "topic {topic:?} keeps fewer in-sync replicas than its `min_in_sync`, so it stops accepting writes until \
+                 another node has a copy"
+            )
+        };
+        Consequences { losses, outages: blocked.into_iter().map(outage).collect() }
+    }
+}
+
+fn losses(node: NodeId, stays: impl Fn(NodeId) -> bool, metadata: &Metadata) -> Vec<String> {
+    let mut topics: SortedMap<&str, Vec<String>> = SortedMap::new();
+    for (topic, number) in metadata.partitions_lost_with(node, stays) {
+        topics.entry(topic).or_default().push(number.to_string());
+    }
+    let describe = |(topic, numbers): (&str, Vec<String>)| {
+        format!(
+            "no member but node {node} has a complete copy of these partitions of topic {topic:?}: {}. Without it, they have \
+             no leader until you give up their records with `topic elect {topic} --unsafe`. To keep them, run `node drain \
+             {node}` while the node runs",
+            numbers.join(", ")
+        )
+    };
+    topics.into_iter().map(describe).collect()
+}
