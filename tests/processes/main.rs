@@ -11,6 +11,7 @@ mod embedding;
 mod examples;
 mod failed_restore;
 mod founding;
+mod habits;
 #[cfg(target_os = "linux")]
 mod hosts;
 mod http_service;

@@ -107,8 +107,11 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
 
     let token = succeeds(&["token", "create", "--uses", "2", "--config", &file]);
     let (member, own) = (nodes.address(4), nodes.address(2));
-    succeeds(&["join", &member, "--token", token.trim(), "--address", &own, "--folder", &second]);
-    let inherited = fs::read_to_string(format!("{second}/node.yaml")).expect("a file");
+    let config = format!("{second}/node.yaml");
+    let joined =
+        succeeds(&["join", &member, "--token", token.trim(), "--address", &own, "--config", &config]);
+    assert!(!joined.contains("replaces"), "{joined}");
+    let inherited = fs::read_to_string(&config).expect("a file");
     assert!(inherited.contains(budget) && !inherited.contains("snapshot_bytes"), "{inherited}");
     nodes.run_in(&second, 2);
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(2));

@@ -38,12 +38,46 @@ fn consume_and_backup_get_all_acknowledged_records_of_a_crashed_leader_or_fail()
 #[test]
 fn only_copy_is_removed_only_with_a_node_that_is_down_and_with_a_warning() {
     let mut nodes = with_records("1");
-    let refused = nodes.operate(&["member", "remove", "3"], 1);
-    assert!(!refused.status.success() && text(&refused.stderr).contains("node drain 3"), "{refused:?}");
+    let refused = nodes.operate(&["member", "remove", "3", "--timeout", "3"], 1);
+    let said = text(&refused.stderr);
+    let (before, error) = said.split_once("error: ").expect("a refusal");
+    assert!(before.starts_with("warning: no member but node 3") && error.contains("node drain 3"), "{said}");
     assert_eq!(nodes.shown(&["consume", "orders"], 1).lines().count(), RECORDS);
 
     nodes.kill(3);
     let removed = nodes.operate(&["member", "remove", "3"], 1);
     succeeded(&removed);
     assert!(text(&removed.stderr).contains("these partitions of topic \"orders\": "), "{removed:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn terminal_is_asked_before_a_node_leaves_or_a_last_copy_is_removed() {
+    use crate::terminal::Terminal;
+
+    let mut nodes = with_records("1");
+    let strict = ["topic", "create", "strict", "--partitions", "1", "--replicas", "3", "--min-in-sync", "3"];
+    nodes.shown(&strict, 1);
+    let config = nodes.config(1);
+    let decline = |arguments: &[&str]| {
+        let mut terminal = Terminal::start(&[arguments, &["--config", &config]].concat());
+        let said = terminal.expect("[y/N]");
+        terminal.enter("");
+        assert_eq!(terminal.ends(), Some(1));
+        said
+    };
+    let said = decline(&["leave"]);
+    for part in ["Node 1 leaves", "partitions of topic \"orders\"", "topic \"strict\" keeps fewer"] {
+        assert!(said.contains(part) && !said.contains("topic \"orders\" keeps"), "{said}");
+    }
+    nodes.kill(3);
+    assert!(decline(&["member", "remove", "3"]).contains("no member but node 3"));
+    assert!(decline(&["member", "promote", "2", "--remove", "3"]).contains("no member but node 3"));
+    assert!(!nodes.shown(&["member", "list"], 1).contains("removed"));
+
+    let mut terminal = Terminal::start(&["member", "remove", "3", "--config", &config]);
+    terminal.expect("[y/N]");
+    terminal.enter("y");
+    terminal.expect("removed: 3");
+    assert_eq!(terminal.ends(), Some(0));
 }

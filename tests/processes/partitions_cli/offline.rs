@@ -43,6 +43,7 @@ fn a_stopped_one_is_described_and_sound(nodes: &Nodes) {
     let without_file = ["--data-dir", &folder, "--cluster", "prod", "--node", "1"];
     let shown = rivven(&[&["inspect"], &without_file[..]].concat());
     assert!(text(&shown.stdout).contains("cluster                  \"prod\""), "{}", text(&shown.stdout));
+    assert!(text(&shown.stdout).contains("formed (initial members: 1, 2, 3)"), "{}", text(&shown.stdout));
     let stranger = rivven(&["verify", "--data-dir", &folder, "--cluster", "prod", "--node", "2"]);
     assert!(text(&stranger.stderr).contains("another node"), "{}", text(&stranger.stderr));
 }
@@ -70,6 +71,19 @@ fn damage_is_named(nodes: &Nodes) {
     assert!(done, "{why}");
 }
 
+fn backup_is_verified(file: &str) {
+    let told = succeeded(&rivven(&["verify", "--from", file]));
+    assert!(told.starts_with("no damage found: cluster prod") && told.contains("2 complete"), "{told}");
+    let (intact, copy) = (std::fs::read(file).expect("a file"), format!("{file}.copy"));
+    let mut flipped = intact.clone();
+    flipped[intact.len() - 40] ^= 1;
+    for damaged in [&flipped[..], &intact[..intact.len() - 1]] {
+        std::fs::write(&copy, damaged).expect("it is ours");
+        let verified = rivven(&["verify", "--from", &copy]);
+        assert!(!verified.status.success() && text(&verified.stderr).contains("is damaged"), "{verified:?}");
+    }
+}
+
 #[test]
 fn stopped_node_can_be_inspected_and_restored_from_a_backup_after_total_loss() {
     let mut nodes = Nodes::start(PARTITIONING);
@@ -90,6 +104,7 @@ fn stopped_node_can_be_inspected_and_restored_from_a_backup_after_total_loss() {
     let file = nodes.folder.path().join("node-1.backup").display().to_string();
     let told = succeeded(&nodes.back_up_data(1, &file));
     assert!(told.contains("2 replicas"), "{told}");
+    backup_is_verified(&file);
     let why = text(&nodes.back_up_data(1, &file).stderr);
     assert!(why.contains("exists"), "{why}");
     let (done, _, why) = nodes.offline("restore", 1, &["--from", &file, "--unsafe", "--yes"]);
