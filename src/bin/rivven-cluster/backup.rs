@@ -10,6 +10,7 @@ use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::{PartitionId, PeerName};
+use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 use tokio::io::AsyncWrite;
 use tokio::time::{sleep, timeout};
@@ -25,12 +26,12 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Back up a running cluster, or a stopped node, to one file.
 ///
-/// With an operator certificate and a quorum, the backup is taken over the network. It then has all partitions, and
-/// every write that was acknowledged before it began.
+/// With a quorum, the backup is taken over the network. It then has all partitions, and every write that was acknowledged
+/// before it began. The command uses `operator.pem` next to the configuration file, or else the node's certificate.
 ///
-/// If the node of the configuration file is stopped, and there is no such certificate or no quorum accepts it within
-/// 5 s, its data directory is saved instead, with a warning and exit code 0. That backup has the cluster state up to the
-/// end of the node's log, and only the node's partition replicas. The data directory is not changed.
+/// If the node of the configuration file is stopped, and no quorum accepts that certificate within 5 s, its data directory is
+/// saved instead, with a warning and exit code 0. Without an operator certificate, so it is if the cluster lacks records. That
+/// backup has the cluster state up to the end of the node's log, and only the node's partition replicas.
 ///
 /// With --addresses or --operator, the command uses only the network. With --data-dir, it uses only that directory.
 #[derive(clap::Args)]
@@ -137,15 +138,19 @@ impl Options {
             match self.of_cluster_without(&node, out).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
-                Err(OnlineFailure::Incomplete(failure)) => {
+                Err(OnlineFailure::Incomplete(failure))
+                    if out.is_none() || !self.uses_node_certificate(config) =>
+                {
                     return Err(Failure(format!("{failure}\n{}", advice(&node)?)));
                 }
-                Err(OnlineFailure::Unavailable(reason)) if is_stopped(&node) => {
+                Err(OnlineFailure::Unavailable(reason) | OnlineFailure::Incomplete(reason))
+                    if is_stopped(&node) =>
+                {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
                     return Ok((Source::StoppedNode, self.of_node(out)?));
                 }
                 // The node has started meanwhile.
-                Err(OnlineFailure::Unavailable(_)) => {}
+                Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
         Ok((Source::Cluster, self.of_cluster(&self.client(&self.addresses)?, out).await?))
@@ -171,6 +176,12 @@ impl Options {
         let patience = QUORUM_TIMEOUT.min(self.timeout);
         // This read is linearizable, so only a leader with a quorum answers it.
         let reason = match timeout(patience, client.metadata()).await {
+            // Scripts on a host without an operator certificate rely on getting the records of its node.
+            Ok(Ok((_, metadata)))
+                if self.uses_node_certificate(&node.path) && has_only_copy(node, &metadata) =>
+            {
+                "only the stopped node has all records of some partitions".to_owned()
+            }
             Ok(Ok(_)) => return self.of_cluster(&client, out).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no quorum answers within {} s", patience.as_secs_f64()),
@@ -204,6 +215,13 @@ impl Options {
         if self.accept_gaps { OnGap::Continue } else { OnGap::Fail }
     }
 
+    /// Returns whether the host has no operator certificate, like one that has joined.
+    fn uses_node_certificate(&self, config: &Path) -> bool {
+        self.operator.is_none()
+            && config.exists()
+            && !file::operator(config).with_added_extension("pem").exists()
+    }
+
     /// Opens a client for the `members`, or for those of the configuration file if there are none.
     fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
         let config = self.place.config().unwrap_or(Path::new(file::default()));
@@ -222,7 +240,8 @@ impl Options {
             return Ok(client);
         }
         let (certificate, key) = (holder.with_added_extension("pem"), holder.with_added_extension("key"));
-        if !certificate.exists() {
+        let is_of_node = self.uses_node_certificate(config);
+        if !certificate.exists() && !is_of_node {
             return Err(Failure(format!(
                 "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator",
                 certificate.display()
@@ -233,7 +252,8 @@ impl Options {
             return self.open(files, members.to_vec());
         }
         let node = file::read(config)?;
-        let files = file::files_of(&holder, &node.runnable.tls);
+        let tls = &node.runnable.tls;
+        let files = if is_of_node { tls.files() } else { file::files_of(&holder, tls) };
         let client =
             self.open(files, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
         node.direct(&client);
@@ -289,6 +309,10 @@ fn advice(node: &NodeFile) -> Result<String, Failure> {
         "Node {id} is stopped. If it has the missing records, start it, or save it alone with `backup --data-dir {data_dir} \
          --cluster {cluster} --node {id} --out FILE`"
     ))
+}
+
+fn has_only_copy(node: &NodeFile, metadata: &Metadata) -> bool {
+    metadata.partitions_lost_with(node.settings.node_id, |_| true).next().is_some()
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.

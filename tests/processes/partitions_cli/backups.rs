@@ -164,7 +164,7 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
     nodes.kill(2);
     assert_is_local(&back_up("1s"), "cannot back up the cluster over the network");
     fs::remove_file(directory.join("operator.pem")).expect("it is ours");
-    assert_is_local(&back_up("30s"), "operator.pem does not exist");
+    assert_is_local(&back_up("1s"), "cannot back up the cluster over the network");
 }
 
 /// A new node is ready before it has raised the feature level that tokens need.
