@@ -19,7 +19,7 @@ fn with_variable(directory: &tempfile::TempDir, config: &str, line: &str) -> Out
 #[test]
 fn config_is_taken_from_any_position_or_else_from_the_environment() {
     let directory = tempfile::tempdir().unwrap();
-    let error = |config, line| text(&with_variable(&directory, config, line).stderr);
+    let error = |config, line: &str| text(&with_variable(&directory, config, line).stderr);
     for line in ["--config given kv get a", "kv --config given get a", "kv get a --config given"] {
         assert!(error("inherited", line).starts_with("error: given: "), "{line}");
     }
