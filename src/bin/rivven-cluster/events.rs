@@ -6,19 +6,38 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Event;
 use rivven_cluster::raft::Membership;
 use rivven_cluster::swim;
+use serde::Serialize;
 
+use crate::clock::timestamp;
 use crate::lines::EVENTS;
 
-/// Prints a line.
-pub fn say(line: &str) {
-    EVENTS.say(format!("{line}\n").into_bytes());
+/// An event with its time, in JSON.
+#[derive(Serialize)]
+struct Timed<'a> {
+    time: String,
+    event: &'a Event,
 }
 
-/// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
+/// Prints a line of text with the time.
+pub fn say(line: &str) {
+    EVENTS.say(format!("{} {line}\n", timestamp()).into_bytes());
+}
+
+/// Prints an event as JSON. A released program may decode the line as an [`Event`], so it has no other field.
 pub fn print_json(event: &Event) {
+    print_as_json(event, event);
+}
+
+/// Prints an event and its time as JSON.
+pub fn print_timed_json(event: &Event) {
+    print_as_json(event, &Timed { time: timestamp(), event });
+}
+
+/// Denied messages are left to the audit log, which has a rate limit.
+fn print_as_json(event: &Event, value: &impl Serialize) {
     if !matches!(event, Event::MessageDenied { .. }) {
-        match serde_json::to_string(event) {
-            Ok(line) => say(&line),
+        match serde_json::to_string(value) {
+            Ok(line) => EVENTS.say(format!("{line}\n").into_bytes()),
             Err(error) => tracing::error!("cannot print an event: {error}"),
         }
     }
@@ -108,9 +127,12 @@ fn describe_membership(membership: &Membership) -> String {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         nodes.join(", ")
     };
-    let (voters, learners) = (list(membership.voters()), list(membership.learners()));
     let joint = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
-    format!("voters are {voters}{joint}; learners are {learners}")
+    let voters = format!("voters are {}{joint}", list(membership.voters()));
+    if membership.learners().is_empty() {
+        return voters;
+    }
+    format!("{voters}; learners are {}", list(membership.learners()))
 }
 
 fn describe_gossip(event: swim::Event) -> String {
@@ -123,12 +145,13 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::Left(node) => format!("node {node} has left"),
         swim::Event::Isolated => "this node is isolated: no member answers".to_owned(),
         swim::Event::Reconnected => "members answer again".to_owned(),
+        swim::Event::HealthChanged(0) => "this node responds in time again".to_owned(),
         swim::Event::HealthChanged(health) => {
             format!("this node finds itself slow to respond: score {health} of 7 (0 is healthy)")
         }
         swim::Event::Converged(hash) => format!("all members agree on the membership ({hash:016x})"),
         swim::Event::Updated(node) => format!("node {node} has new metadata"),
-        swim::Event::AddressChanged(node) => format!("node {node} is somewhere else: it has a new address"),
+        swim::Event::AddressChanged(node) => format!("node {node} has a new address"),
         swim::Event::IdConflict(node) => format!("two processes have the id {node}"),
         swim::Event::LinkDegraded(node) => format!("node {node} answers other members, but not this node"),
         swim::Event::ZoneUnreachable(zone) => format!(

@@ -23,6 +23,7 @@ mod backup;
 mod bench;
 mod certs;
 mod check;
+mod clock;
 mod cluster;
 mod confirm;
 mod demo;

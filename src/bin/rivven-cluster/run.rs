@@ -11,7 +11,7 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::events::{print_json, print_text, say};
+use crate::events::{print_json, print_text, print_timed_json, say};
 use crate::join::Unattended;
 use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
@@ -35,6 +35,9 @@ pub struct Options {
     /// Print events as JSON, one object per line.
     #[arg(long)]
     json: bool,
+    /// With --json: print each event with its time, as {"time": …, "event": …}. Text always has the time.
+    #[arg(long)]
+    timestamps: bool,
     /// Bootstrap a new cluster even without a founding record, or if the node is not yet reachable at its advertised address.
     ///
     /// Use this only for a node without peers, and never for a node that has lost its disk.
@@ -103,7 +106,11 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
     let address = file.runnable.advertise_address.clone();
-    let print = if options.json { print_json } else { print_text };
+    let print = match (options.json, options.timestamps) {
+        (true, true) => print_timed_json,
+        (true, false) => print_json,
+        (false, _) => print_text,
+    };
     let started = tokio::select! {
         biased;
         started = file.start_boxed(Box::new(KeyValue::default()), print) => started,

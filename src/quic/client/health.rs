@@ -112,7 +112,8 @@ pub enum StopObstacle {
     },
     /// This many partitions would have fewer in-sync replicas on ready nodes than their `min_in_sync`.
     #[error(
-        "{count} partitions, such as {partition} of topic {topic:?}, would have too few in-sync replicas"
+        "partition {partition} of topic {topic:?}{} would have too few in-sync replicas",
+        if *.count > 1 { format!(" and {} more", .count - 1) } else { String::new() }
     )]
     Partitions {
         /// Number of such partitions.

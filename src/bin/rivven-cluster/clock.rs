@@ -1,0 +1,35 @@
+//! Reads the wall clock of this host, and formats times for people.
+
+use std::time::SystemTime;
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::output::counted;
+
+/// Returns the seconds since the Unix epoch.
+pub fn unix_now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
+}
+
+/// Returns the current time in RFC 3339, with milliseconds.
+pub fn timestamp() -> String {
+    let now = OffsetDateTime::from(SystemTime::now());
+    let seconds = now.truncate_to_second().format(&Rfc3339).unwrap_or_default();
+    format!("{}.{:03}Z", seconds.trim_end_matches('Z'), now.millisecond())
+}
+
+/// Returns the time of day in a [`timestamp`], as `12:34:56`.
+pub fn time_of_day(timestamp: &str) -> &str {
+    timestamp.get(11..19).unwrap_or(timestamp)
+}
+
+/// Rounds a number of seconds to a unit of which it has at least two.
+pub fn span(seconds: u64) -> String {
+    for (length, one, many) in [(86_400, "day", "days"), (3600, "hour", "hours"), (60, "minute", "minutes")] {
+        if seconds >= 2 * length {
+            return counted(seconds.saturating_add(length / 2) / length, one, many);
+        }
+    }
+    counted(seconds, "second", "seconds")
+}

@@ -1,0 +1,94 @@
+//! Finds the events of `health --watch` by comparing each survey with the one before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{BootId, NodeId};
+use rivven_cluster::quic::ClusterHealth;
+
+use super::problems::Finding;
+use super::survey::{State, Survey};
+use super::text::leadership;
+use crate::members::role;
+
+/// The problems that repeat what the events about the leader and the members say.
+const IMPLIED: [&str; 4] = ["no_quorum", "no_leader", "node_down", "not_ready"];
+
+/// What the earlier surveys have shown.
+#[derive(Default)]
+pub struct Changes {
+    /// `None` until a member has answered.
+    leadership: Option<String>,
+    members: BTreeMap<NodeId, Member>,
+    /// `None` before the first survey.
+    problems: Option<BTreeSet<(&'static str, Option<NodeId>)>>,
+}
+
+struct Member {
+    role: &'static str,
+    state: State,
+    boot: Option<BootId>,
+}
+
+impl Changes {
+    /// Returns what has happened since the last call.
+    pub fn note(&mut self, survey: &Survey, problems: &[Finding]) -> Vec<String> {
+        let mut events = Vec::new();
+        if let Ok(health) = &survey.health {
+            self.note_members(health, &mut events);
+            let now = leadership(health);
+            match self.leadership.replace(now.clone()) {
+                Some(before) if before != now => events.push(now),
+                Some(_) => {}
+                None => events.clear(),
+            }
+        }
+        self.note_problems(problems, &mut events);
+        events
+    }
+
+    fn note_members(&mut self, health: &ClusterHealth, events: &mut Vec<String>) {
+        let mut earlier = std::mem::take(&mut self.members);
+        for member in &health.members {
+            let node = member.node;
+            let mut now = Member {
+                role: role(member.part, false),
+                state: State::of(health, member),
+                boot: member.status.as_ref().map(|status| status.boot),
+            };
+            match earlier.remove(&node) {
+                None => events.push(format!("node {node} has become a member, as a {}", now.role)),
+                Some(before) => {
+                    now.boot = now.boot.or(before.boot);
+                    if before.boot.is_some() && before.boot != now.boot {
+                        events.push(format!("node {node} has restarted"));
+                    }
+                    if before.role != now.role {
+                        events.push(format!("node {node} has changed from {} to {}", before.role, now.role));
+                    }
+                    if before.state != now.state {
+                        events.push(format!("node {node} is {}", now.state.name()));
+                    }
+                }
+            }
+            self.members.insert(node, now);
+        }
+        events.extend(earlier.keys().map(|node| format!("node {node} is no longer a member")));
+    }
+
+    fn note_problems(&mut self, problems: &[Finding], events: &mut Vec<String>) {
+        let listed = || problems.iter().filter(|problem| !IMPLIED.contains(&problem.kind));
+        let now: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
+        if let Some(before) = &self.problems {
+            for problem in listed().filter(|problem| !before.contains(&(problem.kind, problem.node))) {
+                events.push(format!("{}: {}", problem.kind, problem.message));
+            }
+            for (kind, node) in before.difference(&now) {
+                events.push(match node {
+                    Some(node) => format!("{kind} of node {node} has ended"),
+                    None => format!("{kind} has ended"),
+                });
+            }
+        }
+        self.problems = Some(now);
+    }
+}

@@ -1,0 +1,93 @@
+//! The output of `health --json`.
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Part, PendingJoin, Problem, Vitals};
+use rivven_cluster::quic::{ClusterHealth, CrowdedPartition, MemberHealth};
+use serde::Serialize;
+
+use super::problems::Finding;
+use super::survey::{Placement, State, Survey};
+
+#[derive(Default, Serialize)]
+pub struct Report<'a> {
+    healthy: bool,
+    leader: Option<NodeId>,
+    tolerated_failures: usize,
+    members: Vec<Member<'a>>,
+    suspended: &'a [NodeId],
+    pending_joins: &'a [PendingJoin],
+    leaderless_partitions: usize,
+    under_replicated_partitions: usize,
+    crowded_partitions: &'a [CrowdedPartition],
+    problems: &'a [Finding],
+}
+
+#[derive(Serialize)]
+struct Member<'a> {
+    node: NodeId,
+    part: Part,
+    address: Option<&'a PeerName>,
+    state: State,
+    ready: bool,
+    not_ready: Option<&'a str>,
+    can_stop: bool,
+    stop_obstacle: Option<String>,
+    problems: Vec<ProblemJson>,
+    lag: Option<u64>,
+    partitions: Option<Placement>,
+    vitals: Option<&'a Vitals>,
+}
+
+/// A problem that one node reports.
+#[derive(Serialize)]
+pub struct ProblemJson {
+    kind: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peer: Option<NodeId>,
+    message: String,
+}
+
+impl<'a> Report<'a> {
+    pub fn new(survey: &'a Survey, problems: &'a [Finding]) -> Report<'a> {
+        let Ok(health) = &survey.health else { return Report { problems, ..Report::default() } };
+        Report {
+            healthy: health.is_healthy(),
+            leader: health.leader,
+            tolerated_failures: health.tolerated_failures,
+            members: health.members.iter().map(|member| Member::new(health, member)).collect(),
+            suspended: &health.suspended,
+            pending_joins: &health.pending_joins,
+            leaderless_partitions: health.leaderless,
+            under_replicated_partitions: health.under_replicated,
+            crowded_partitions: &health.crowded,
+            problems,
+        }
+    }
+}
+
+impl<'a> Member<'a> {
+    fn new(health: &ClusterHealth, member: &'a MemberHealth) -> Member<'a> {
+        let alarm = |alarm: &String| ProblemJson { kind: "alarm", peer: None, message: alarm.clone() };
+        let problems = member.problems.iter().map(ProblemJson::from);
+        Member {
+            node: member.node,
+            part: member.part,
+            address: member.address.as_ref(),
+            state: State::of(health, member),
+            ready: member.not_ready.is_none(),
+            not_ready: member.not_ready.as_deref(),
+            can_stop: member.stop_obstacle.is_none(),
+            stop_obstacle: member.stop_obstacle.as_ref().map(ToString::to_string),
+            problems: problems.chain(member.alarms.iter().map(alarm)).collect(),
+            lag: member.lag,
+            partitions: Placement::of(health, member.node),
+            vitals: member.vitals(),
+        }
+    }
+}
+
+impl From<&Problem> for ProblemJson {
+    fn from(problem: &Problem) -> ProblemJson {
+        ProblemJson { kind: problem.kind(), peer: problem.peer(), message: problem.to_string() }
+    }
+}

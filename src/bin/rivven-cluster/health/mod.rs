@@ -1,0 +1,155 @@
+//! `health`: shows the whole cluster on one screen, once or continuously, and waits until it is as a script needs it.
+//!
+//! ```text
+//!   survey ──► problems (nodes, network, partitions, host) ──► text or json
+//!      └─────► changes, between two rounds of --watch ───────────┘
+//! ```
+
+mod changes;
+mod json;
+mod problems;
+mod survey;
+mod text;
+mod watch;
+
+use std::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::quic::ClusterHealth;
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub use self::json::ProblemJson;
+use self::survey::{Survey, Surveyor};
+use crate::access::{Access, id};
+use crate::output::{Failure, counted, print_json};
+use crate::waiting::announced;
+
+/// Default time to wait for a leader.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for each round of `--watch`.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Default time limit of `--wait`.
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
+/// Pause between two rounds of `--wait`.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// Show all nodes, the failures that the cluster tolerates, and its problems.
+///
+/// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and no replica is missing or out
+/// of sync. A NOTE, such as a pending join, does not change the exit code. With --can-stop or --tolerates, the exit code
+/// answers that question instead.
+#[derive(clap::Args)]
+#[command(mut_arg("timeout", |arg| arg.help("Time to wait for a leader [default: 5s], or with --wait for the condition [default: 5m]")))]
+pub struct Options {
+    #[command(flatten)]
+    access: Access,
+    /// Succeed only if stopping this node costs neither the quorum nor the `min_in_sync` of a partition.
+    #[arg(long, value_name = "NODE")]
+    can_stop: Option<u64>,
+    /// Succeed only if that holds for any N nodes at once.
+    #[arg(long, value_name = "N", conflicts_with = "can_stop")]
+    tolerates: Option<usize>,
+    /// Wait until the command would succeed.
+    #[arg(long)]
+    wait: bool,
+    /// Keep the view current, and list recent events, until interrupted.
+    #[arg(long, conflicts_with_all = ["can_stop", "tolerates", "wait"])]
+    watch: bool,
+    /// Print JSON. With --watch, print one object per line.
+    #[arg(long)]
+    json: bool,
+}
+
+/// What the exit code answers.
+#[derive(Clone, Copy)]
+enum Condition {
+    Healthy,
+    CanStop(NodeId),
+    Tolerates(usize),
+}
+
+pub async fn health(options: &Options) -> Result<(), Failure> {
+    let condition = match (options.can_stop, options.tolerates) {
+        (Some(node), _) => Condition::CanStop(id(node)?),
+        (None, Some(failures)) => Condition::Tolerates(failures),
+        (None, None) => Condition::Healthy,
+    };
+    let given = options.access.timeout;
+    if options.watch {
+        let surveyor = Surveyor::open(&options.access, given.unwrap_or(WATCH_TIMEOUT))?;
+        return watch::watch(surveyor, options.json).await;
+    }
+    let survey = if options.wait {
+        let limit = given.unwrap_or(WAIT_TIMEOUT);
+        let surveyor = Surveyor::open(&options.access, limit.min(TIMEOUT))?;
+        announced(&condition.goal(), wait(surveyor, condition, limit)).await?
+    } else {
+        let mut surveyor = Surveyor::open(&options.access, given.unwrap_or(TIMEOUT))?;
+        let survey = announced("all members to answer", surveyor.survey()).await?;
+        surveyor.close();
+        survey
+    };
+    let problems = problems::find(&survey);
+    if options.json {
+        print_json(&json::Report::new(&survey, &problems))?;
+    } else {
+        for line in text::view(&survey, &problems) {
+            println!("{line}");
+        }
+    }
+    condition.check(&survey).map_err(Failure)
+}
+
+/// Returns the first survey that meets the condition, or the last one within the time limit.
+async fn wait(mut surveyor: Surveyor, condition: Condition, limit: Duration) -> Result<Survey, Failure> {
+    let deadline = Instant::now() + limit;
+    let mut survey = surveyor.survey().await?;
+    while condition.check(&survey).is_err() {
+        let next = async {
+            sleep(PAUSE).await;
+            surveyor.survey().await
+        };
+        let Ok(next) = timeout_at(deadline, next).await else { break };
+        survey = next?;
+    }
+    surveyor.close();
+    Ok(survey)
+}
+
+impl Condition {
+    fn goal(self) -> String {
+        match self {
+            Condition::Healthy => "a healthy cluster".to_owned(),
+            Condition::CanStop(node) => format!("a cluster that can spare node {node}"),
+            Condition::Tolerates(count) => format!("a cluster that tolerates {}", failures(count)),
+        }
+    }
+
+    /// Returns the reason why the condition does not hold.
+    fn check(self, survey: &Survey) -> Result<(), String> {
+        let health = survey.health.as_ref().map_err(|outage| outage.error.clone())?;
+        match self {
+            Condition::Healthy if health.is_healthy() => Ok(()),
+            Condition::Healthy => Err("the cluster is not healthy".to_owned()),
+            Condition::CanStop(node) => can_stop(health, node),
+            Condition::Tolerates(_) if health.leader.is_none() => Err("the cluster has no leader".to_owned()),
+            Condition::Tolerates(count) if health.tolerated_failures >= count => Ok(()),
+            Condition::Tolerates(count) => {
+                Err(format!("the cluster tolerates {}, not {count}", failures(health.tolerated_failures)))
+            }
+        }
+    }
+}
+
+fn can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
+    let member = health.members.iter().find(|member| member.node == node);
+    let member = member.ok_or_else(|| format!("node {node} is no member: see the IDs above"))?;
+    match &member.stop_obstacle {
+        Some(obstacle) => Err(format!("do not stop node {node} now: {obstacle}")),
+        None => Ok(()),
+    }
+}
+
+fn failures(count: usize) -> String {
+    counted(count, "failure", "failures")
+}

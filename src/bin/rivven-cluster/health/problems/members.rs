@@ -1,0 +1,175 @@
+//! Problems of one member: it does not answer, its disk or its state machine fails, or it is not ready.
+
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+
+use super::{Finding, nodes, renewal};
+use crate::health::survey::Survey;
+use crate::output::counted;
+
+/// Time for which a committed entry may wait for the state machine without a note.
+const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
+
+pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, found: &mut Vec<Finding>) {
+    let node = member.node;
+    let Some(status) = &member.status else { return found.push(silent(health, member, survey).about(node)) };
+    let mut own = Vec::new();
+    if let Some(refusal) = &status.refusal {
+        let next = format!("follow that message; `status --node {node}` shows its peers");
+        own.push(Finding::problem("refused", format!("node {node}: {refusal}"), next));
+    }
+    if let Some(difference) = member.machine.as_ref().and_then(|machine| machine.difference.as_ref()) {
+        let next =
+            "stop any rollout; restart the wrong node with its previous binary, or replace it with `join`";
+        own.push(Finding::problem("diverged", format!("node {node}: {difference}"), next));
+    }
+    if let Some(report) = &member.health {
+        alarms(node, report, &mut own);
+    }
+    own.extend(member.problems.iter().filter_map(|problem| reported(node, problem)));
+    own.extend(not_ready(health, member, &own));
+    found.extend(own.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }));
+}
+
+/// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
+fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
+    let node = member.node;
+    let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
+    let reason = member.not_ready.as_deref().unwrap_or_default();
+    let reason =
+        reason.strip_prefix("it does not answer (").and_then(|it| it.strip_suffix(')')).unwrap_or(reason);
+    if reason.contains("its certificate has expired") {
+        let message =
+            format!("node {node} runs, but its certificate has expired or is not valid yet ({reason})");
+        return Finding::problem("certificate_expired", message, renewal(node));
+    }
+    if reason.contains("our certificate has expired") && survey.own_expiry.is_none_or(|at| at > survey.now) {
+        let message =
+            format!("node {node} takes a valid certificate for expired, so its clock is wrong ({reason})");
+        return Finding::problem(
+            "clock_skew",
+            message,
+            "correct the clock of its host, for example with NTP",
+        );
+    }
+    if reason.contains("certificate") {
+        let next = "`check` with that node's --config; all nodes need certificates from the same CA";
+        return Finding::problem("certificate_rejected", format!("node {node} runs, but {reason}"), next);
+    }
+    let is_plain = reason == format!("{address} does not answer") || reason.ends_with("no answer in time");
+    let detail = if is_plain { String::new() } else { format!(" ({reason})") };
+    let mut message = format!("node {node} does not answer at {address}{detail}");
+    if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
+        return Finding::problem(
+            "node_down",
+            message,
+            format!("wait until node {} has replaced it", join.node),
+        );
+    }
+    let reaches = |other: &&MemberHealth| {
+        let mut peers = other.status.iter().flat_map(|status| &status.peers);
+        peers.any(|peer| peer.state == LinkState::Up { node })
+    };
+    let connected: Vec<NodeId> = health.members.iter().filter(reaches).map(|other| other.node).collect();
+    let next = if !connected.is_empty() {
+        message += &format!(", although it has just been connected to {}", nodes(connected));
+        "repeat `health`; if this stays, check the network and the firewall from here to that address"
+    } else if health.leader.is_some() {
+        "read its log, and `run` on its host; if it runs, check its network; if its disk is lost, `token create`, and `join` there"
+    } else {
+        "read its log, and `run` on its host; if it runs, check its network"
+    };
+    Finding::problem("node_down", message, next)
+}
+
+/// Names the conditions of [`Health::alarms`], and the like.
+fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
+    if report.vitals.as_ref().is_some_and(|vitals| vitals.is_disk_full) {
+        let message = format!("the disk of node {node} is full, so it accepts only deletions");
+        let next =
+            "free at least 80 MiB there, or `topic trim`, `topic delete` or `kv delete`; it needs no restart";
+        found.push(Finding::problem("disk_full", message, next));
+    }
+    if report.integrity.damaged_batches > 0 {
+        let batches = counted(report.integrity.damaged_batches, "damaged batch", "damaged batches");
+        let message = format!("node {node} has {batches} of records that no replica has supplied yet");
+        let next = "check its disk, and start the other replicas; if none has them, its log names the offsets for `topic trim`";
+        found.push(Finding::problem("damaged_records", message, next));
+    }
+    if let Some(index) = report.unreadable_state {
+        let message =
+            format!("node {node} cannot decode its own state at index {index}, so its log is not compacted");
+        let next = "read the reason in its log, and fix the encoding of the state machine";
+        found.push(Finding::problem("state_unreadable", message, next));
+    }
+    if report.is_state_near_limit {
+        let bytes = report.state_bytes;
+        let message =
+            format!("the state of node {node} has {bytes} bytes, which is close to the limit for a snapshot");
+        let next = "raise `limits.snapshot_state_bytes_max` and restart each node, or delete data";
+        found.push(Finding::problem("state_near_limit", message, next));
+    }
+    if report.apply_lag > APPLY_LAG_MAX {
+        let message = format!(
+            "a command has waited {} s for the state machine of node {node}",
+            report.apply_lag.as_secs()
+        );
+        found.push(Finding::note(
+            "state_machine_slow",
+            message,
+            "look for a slow or hanging `apply` or `query`",
+        ));
+    }
+}
+
+/// Names a problem that a node has diagnosed. Those of the network and the membership are merged elsewhere.
+fn reported(node: NodeId, problem: &Problem) -> Option<Finding> {
+    let text = problem.to_string();
+    let (cause, advice) = text.split_once("; ").unwrap_or((&text, "read its log"));
+    let next = match problem {
+        Problem::Unreachable { .. }
+        | Problem::Unanswered { .. }
+        | Problem::GossipBlocked { .. }
+        | Problem::Suspended { .. }
+        | Problem::NotReady(_) => return None,
+        Problem::DiskSlow(_) | Problem::DiskHung(_) => {
+            "check that disk and its other users; to replace it, `token create`, and `join` on that host"
+                .to_owned()
+        }
+        Problem::FollowerBehind { node, .. } => {
+            format!("`status --node {node}`, and check its disk and its network")
+        }
+        _ => format!("{advice}; see `status --node {node}`"),
+    };
+    let finding = Finding::problem(problem.kind(), format!("node {node} reports that {cause}"), next);
+    Some(finding.about(problem.peer().unwrap_or(node)))
+}
+
+/// Says why a member is not ready, unless another problem does.
+fn not_ready(health: &ClusterHealth, member: &MemberHealth, own: &[Finding]) -> Option<Finding> {
+    let node = member.node;
+    let text = member.not_ready.as_deref()?;
+    let has = |kind: &str| own.iter().any(|finding| finding.kind == kind);
+    let (cause, advice) = text.split_once("; ").unwrap_or((text, "wait"));
+    let next = match member.health.as_ref().and_then(|report| report.ready.as_ref().err()) {
+        Some(NotReady::NoLeader | NotReady::Unconfirmed) if health.leader.is_none() => return None,
+        Some(NotReady::DiskHung) if has("disk_hung") => return None,
+        Some(NotReady::DiskFull) if has("disk_full") => return None,
+        Some(NotReady::Diverged) if has("diverged") => return None,
+        Some(NotReady::NoLeader | NotReady::Unconfirmed) => {
+            format!("`status --node {node}`, which shows its connections")
+        }
+        Some(NotReady::Fenced) => format!("`explain node {node}`, and restart the node"),
+        Some(NotReady::Unregistered | NotReady::AwaitsUnfencing) => {
+            format!("wait; `explain node {node}` shows what the controller waits for")
+        }
+        Some(NotReady::OutOfSync(_) | NotReady::TakingOver(_)) => {
+            "wait while it copies records; `topic describe` shows the replicas".to_owned()
+        }
+        Some(_) | None => format!("{advice}; see `status --node {node}`"),
+    };
+    Some(Finding::problem("not_ready", format!("node {node} is not ready: {cause}"), next))
+}

@@ -1,0 +1,81 @@
+//! Turns a survey into named problems, each with the next step. Causes come before their consequences.
+//!
+//! Nodes report symptoms: eight of them say that the ninth is unreachable. The operator gets one problem for each cause.
+
+mod host;
+mod members;
+mod network;
+mod partitions;
+mod quorum;
+
+use rivven_cluster::id::NodeId;
+use serde::Serialize;
+
+use super::survey::Survey;
+
+#[derive(Serialize)]
+pub struct Finding {
+    /// The name, for scripts and for the manual.
+    pub kind: &'static str,
+    pub severity: Severity,
+    /// The node that needs attention, if it is a single one.
+    pub node: Option<NodeId>,
+    pub message: String,
+    /// What to do.
+    pub next: String,
+}
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The cluster is not healthy.
+    Problem,
+    /// It does not change the verdict.
+    Note,
+}
+
+pub fn find(survey: &Survey) -> Vec<Finding> {
+    let mut found = Vec::new();
+    match &survey.health {
+        Ok(health) => {
+            found.extend(quorum::without_leader(health));
+            for member in &health.members {
+                members::examine(health, member, survey, &mut found);
+            }
+            network::examine(health, &mut found);
+            host::examine(health, survey.now, &mut found);
+            quorum::examine_membership(health, &mut found);
+            partitions::examine(health, &mut found);
+        }
+        Err(outage) => quorum::examine_outage(outage, &mut found),
+    }
+    found.sort_by_key(|finding| finding.severity);
+    found
+}
+
+impl Finding {
+    fn problem(kind: &'static str, message: impl Into<String>, next: impl Into<String>) -> Finding {
+        Finding { kind, severity: Severity::Problem, node: None, message: message.into(), next: next.into() }
+    }
+
+    fn note(kind: &'static str, message: impl Into<String>, next: impl Into<String>) -> Finding {
+        Finding { severity: Severity::Note, ..Finding::problem(kind, message, next) }
+    }
+
+    fn about(self, node: NodeId) -> Finding {
+        Finding { node: Some(node), ..self }
+    }
+}
+
+/// Formats IDs as `node 1` or `nodes 1, 2`.
+fn nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|node| node.to_string()).collect();
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
+}
+
+/// Returns the command that gives a node a new certificate.
+fn renewal(node: NodeId) -> String {
+    format!(
+        "`access issue node-{node} --ttl 1y` with that node's --config and the CA key; it needs no restart"
+    )
+}

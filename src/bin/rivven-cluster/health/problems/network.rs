@@ -1,0 +1,97 @@
+//! Problems between nodes that run: connections that fail in one or both directions, and blocked gossip.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::Problem;
+use rivven_cluster::quic::ClusterHealth;
+
+use super::{Finding, nodes};
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Link {
+    from: NodeId,
+    to: NodeId,
+}
+
+/// The links that fail, each with the address that is dialed, and the error if there is one.
+type Broken = BTreeMap<Link, String>;
+
+pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
+    let is_down = |node: NodeId| health.members.iter().any(|it| it.node == node && it.status.is_none());
+    let mut connections = Broken::new();
+    let mut gossip = Broken::new();
+    for member in &health.members {
+        // A member that is down has a problem of its own.
+        for problem in member.problems.iter().filter(|problem| !problem.peer().is_some_and(is_down)) {
+            if let Problem::Unreachable { node, address, reason, .. } = problem {
+                let text = if reason.contains(address.as_str()) {
+                    reason.clone()
+                } else {
+                    format!("{address}: {reason}")
+                };
+                connections.insert(Link { from: member.node, to: *node }, text);
+            } else if let Problem::Unanswered { node, address, .. } = problem {
+                let link = Link { from: *node, to: member.node };
+                connections.entry(link).or_insert_with(|| format!("{address} does not answer"));
+            } else if let Problem::GossipBlocked { node, address, .. } = problem {
+                gossip.insert(Link { from: member.node, to: *node }, address.to_string());
+            }
+        }
+    }
+    while let Some((node, what)) = take_worst(&mut connections) {
+        let next = if what.contains("certificate") {
+            format!("check the clock of the host of node {node}, and run `check` with its --config")
+        } else {
+            format!(
+                "check the firewall for UDP, NAT, and the `advertise_address`; `status --node {node}` shows each connection"
+            )
+        };
+        found.push(
+            Finding::problem("unreachable", format!("the nodes run, but cannot connect {what}"), next)
+                .about(node),
+        );
+    }
+    while let Some((node, what)) = take_worst(&mut gossip) {
+        let message = format!("failures are detected late, because gossip does not get through {what}");
+        found.push(
+            Finding::problem("gossip_blocked", message, "open the UDP port of gossip on all nodes")
+                .about(node),
+        );
+    }
+}
+
+/// Removes the links of the node that has the most broken ones. Returns that node, and a description of its links.
+fn take_worst(broken: &mut Broken) -> Option<(NodeId, String)> {
+    let count = |node: &NodeId| broken.keys().filter(|link| link.from == *node || link.to == *node).count();
+    let is_target = |node: &NodeId| broken.keys().any(|link| link.to == *node);
+    let ends: BTreeSet<NodeId> = broken.keys().flat_map(|link| [link.from, link.to]).collect();
+    let worst = ends.into_iter().max_by_key(|node| (count(node), is_target(node)))?;
+    let inbound: Broken = broken.extract_if(.., |link, _| link.to == worst).collect();
+    let outbound: Broken = broken.extract_if(.., |link, _| link.from == worst).collect();
+    let mut parts = Vec::new();
+    if let Some(detail) = inbound.values().next() {
+        parts
+            .push(format!("from {} to node {worst} ({detail})", nodes(inbound.keys().map(|link| link.from))));
+    }
+    if let Some(detail) = outbound.values().next() {
+        parts.push(format!("from node {worst} to {} ({detail})", nodes(outbound.keys().map(|link| link.to))));
+    }
+    Some((worst, parts.join(", or ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_of_one_isolated_node_are_one_problem() {
+        let id = |node| NodeId::new(node).unwrap();
+        let link = |from, to| (Link { from: id(from), to: id(to) }, format!("host{to}"));
+        let mut broken = Broken::from([link(1, 3), link(2, 3), link(3, 1), link(3, 2), link(4, 5)]);
+        let isolated = "from nodes 1, 2 to node 3 (host3), or from node 3 to nodes 1, 2 (host1)";
+        assert_eq!(take_worst(&mut broken), Some((id(3), isolated.to_owned())));
+        assert_eq!(take_worst(&mut broken), Some((id(5), "from node 4 to node 5 (host5)".to_owned())));
+        assert_eq!(take_worst(&mut broken), None);
+    }
+}

@@ -1,0 +1,148 @@
+//! Problems of partitions, grouped by their worst symptom.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::partition::metadata::{Partition, TopicSpec};
+use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
+
+use super::{Finding, Severity, nodes};
+use crate::output::counted;
+
+/// Maximum number of partitions that a problem names.
+const NAMED_MAX: usize = 4;
+
+/// Partitions with the same symptom.
+#[derive(Default)]
+struct Group<'a> {
+    count: usize,
+    named: Vec<(&'a str, usize)>,
+    /// The nodes that they wait for.
+    nodes: BTreeSet<NodeId>,
+}
+
+#[derive(Default)]
+struct Groups<'a> {
+    leaderless: Group<'a>,
+    rejecting: Group<'a>,
+    out_of_sync: Group<'a>,
+    moving: Group<'a>,
+    short: Group<'a>,
+}
+
+pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
+    let Some(metadata) = &health.metadata else { return };
+    let mut groups = Groups::default();
+    for (_, topic) in metadata.topics() {
+        for (number, partition) in topic.partitions.iter().enumerate() {
+            groups.add(&topic.spec, number, partition);
+        }
+    }
+    let Groups { leaderless, rejecting, out_of_sync, moving, short } = groups;
+    if let Some(topic) = leaderless.topic() {
+        let message =
+            format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
+        let next = format!(
+            "bring back {}. Only if that is lost for good, `topic elect {topic} --unsafe`, which loses records",
+            leaderless.awaited()
+        );
+        found.push(Finding::problem("partitions_leaderless", message, next));
+    }
+    if let Some(topic) = rejecting.topic() {
+        let message =
+            format!("{} cannot be written, with fewer replicas in sync than `min_in_sync`", rejecting.list());
+        let next = format!("bring back {}; see `topic describe {topic}`", rejecting.awaited());
+        found.push(Finding::problem("partitions_reject_writes", message, next));
+    }
+    if let Some(topic) = out_of_sync.topic() {
+        let message =
+            format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
+        let next = format!("none once {} is ready; see `topic describe {topic}`", out_of_sync.any());
+        found.push(Finding::problem("partitions_under_replicated", message, next));
+    }
+    if moving.count > 0 {
+        let message = format!(
+            "{} being moved: {}",
+            counted(moving.count, "partition is", "partitions are"),
+            moving.names()
+        );
+        let severity = if moving.nodes.is_empty() { Severity::Note } else { Severity::Problem };
+        found.push(Finding {
+            severity,
+            ..Finding::note("partitions_moving", message, "wait; `plan show` has the progress")
+        });
+    }
+    if short.count > 0 {
+        let message = format!("there are fewer replicas than the topic specifies for {}", short.list());
+        let next =
+            "add a node with `token create` and `join`, or add space; `plan show` says what is missing";
+        found.push(Finding::problem("partitions_lack_replicas", message, next));
+    }
+    if let Some(CrowdedPartition { topic, partition, rack, replicas, .. }) = health.crowded.first() {
+        let mut message =
+            format!("{topic}/{partition} could span more racks: it has {replicas} replicas in rack {rack:?}");
+        if health.crowded.len() > 1 {
+            message += &format!(", and so could {} more", health.crowded.len() - 1);
+        }
+        found.push(Finding::problem(
+            "partitions_crowded",
+            message,
+            "wait; `plan show` says what the moves wait for",
+        ));
+    }
+}
+
+impl<'a> Groups<'a> {
+    fn add(&mut self, topic: &'a TopicSpec, number: usize, partition: &Partition) {
+        let mut absent: Vec<NodeId> = partition.replicas.clone();
+        absent.retain(|node| !partition.in_sync.contains(node));
+        let group = if partition.leader.is_none() {
+            let complete: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
+            if !complete.is_empty() {
+                absent = complete;
+            }
+            &mut self.leaderless
+        } else if partition.in_sync.len() < partition.min_in_sync(topic.min_in_sync) {
+            &mut self.rejecting
+        } else if absent.iter().any(|node| partition.adding().all(|added| added != *node)) {
+            absent.retain(|node| partition.adding().all(|added| added != *node));
+            &mut self.out_of_sync
+        } else if partition.reassignment.is_some() {
+            &mut self.moving
+        } else if partition.replicas.len() < usize::from(topic.replicas) {
+            &mut self.short
+        } else {
+            return;
+        };
+        group.count += 1;
+        group.nodes.extend(absent);
+        if group.named.len() < NAMED_MAX {
+            group.named.push((&topic.name, number));
+        }
+    }
+}
+
+impl Group<'_> {
+    /// Returns the topic of the first partition, unless the group is empty.
+    fn topic(&self) -> Option<&str> {
+        self.named.first().map(|(topic, _)| *topic)
+    }
+
+    fn names(&self) -> String {
+        let named: Vec<String> =
+            self.named.iter().map(|(topic, number)| format!("{topic}/{number}")).collect();
+        named.join(", ") + if self.count > named.len() { ", …" } else { "" }
+    }
+
+    fn list(&self) -> String {
+        format!("{} ({})", counted(self.count, "partition", "partitions"), self.names())
+    }
+
+    fn awaited(&self) -> String {
+        if self.nodes.is_empty() { "more replicas".to_owned() } else { nodes(self.nodes.iter().copied()) }
+    }
+
+    fn any(&self) -> String {
+        if self.nodes.len() == 1 { self.awaited() } else { "each of these nodes".to_owned() }
+    }
+}

@@ -1,0 +1,147 @@
+//! Asks the cluster for its health, and each known address for its status if no member answers.
+
+use std::time::Duration;
+
+use rivven_cluster::id::{ClusterName, NodeId, PeerName};
+use rivven_cluster::node::Status;
+use rivven_cluster::partition::metadata::NodeState;
+use rivven_cluster::quic::{Client, ClientError, ClusterHealth, MemberHealth};
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::access::Access;
+use crate::clock::unix_now;
+use crate::output::Failure;
+
+/// The answers of one round.
+pub struct Survey {
+    pub cluster: ClusterName,
+    pub health: Result<ClusterHealth, Outage>,
+    /// The wall clock of this host at the end of the round, and the expiry of the command's certificate, as Unix times.
+    pub now: u64,
+    pub own_expiry: Option<u64>,
+}
+
+/// No node has listed the members.
+pub struct Outage {
+    pub error: String,
+    pub addresses: Vec<(PeerName, Result<Status, String>)>,
+}
+
+pub struct Surveyor {
+    client: Client,
+    cluster: ClusterName,
+    /// The addresses of the members, or those of the file until a member has answered.
+    addresses: Vec<PeerName>,
+    own_expiry: Option<u64>,
+}
+
+/// The condition of a member, in one word.
+#[derive(Clone, Copy, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    Ready,
+    Draining,
+    Drained,
+    Fenced,
+    Unready,
+    Down,
+}
+
+/// The partitions of a member.
+#[derive(Clone, Copy, Serialize)]
+pub struct Placement {
+    pub replicas: usize,
+    pub leads: usize,
+}
+
+impl Surveyor {
+    /// Opens a client that waits this long for a leader.
+    pub fn open(access: &Access, timeout: Duration) -> Result<Surveyor, Failure> {
+        let cluster = access.cluster()?;
+        Ok(Surveyor {
+            client: access.client_with(timeout)?.with_timeout(timeout),
+            cluster: cluster.credentials.identity().cluster.clone(),
+            own_expiry: cluster.credentials.expires(),
+            addresses: cluster.addresses,
+        })
+    }
+
+    /// Asks all members. Fails only if the cluster denies access.
+    pub async fn survey(&mut self) -> Result<Survey, Failure> {
+        let mut health = self.ask().await?;
+        // The client has spent its time on a node that has just failed, and will now choose another one.
+        if let Err(outage) = &health
+            && outage.addresses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.raft.is_some()))
+        {
+            health = self.ask().await?;
+        }
+        if let Ok(health) = &health {
+            self.addresses = health.members.iter().filter_map(|member| member.address.clone()).collect();
+        }
+        Ok(Survey { cluster: self.cluster.clone(), health, now: unix_now(), own_expiry: self.own_expiry })
+    }
+
+    async fn ask(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
+        let error = match self.client.cluster_health().await {
+            Ok(health) => return Ok(Ok(health)),
+            Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        let mut asked = JoinSet::new();
+        for address in self.addresses.clone() {
+            let client = self.client.clone();
+            asked.spawn(async move {
+                let status = client.status(&address).await.map_err(|error| match error {
+                    ClientError::Unavailable(reason) | ClientError::Unknown(reason) => reason,
+                    other => other.to_string(),
+                });
+                (address, status)
+            });
+        }
+        let mut addresses = asked.join_all().await;
+        addresses.sort_by(|(one, _), (other, _)| one.cmp(other));
+        Ok(Err(Outage { error, addresses }))
+    }
+
+    pub fn close(&self) {
+        self.client.close();
+    }
+}
+
+impl State {
+    pub fn of(health: &ClusterHealth, member: &MemberHealth) -> State {
+        let record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
+        let has_replicas = || Placement::of(health, member.node).is_some_and(|it| it.replicas > 0);
+        match record {
+            _ if member.status.is_none() => State::Down,
+            _ if member.not_ready.is_some() => State::Unready,
+            Some(record) if record.is_draining && has_replicas() => State::Draining,
+            Some(record) if record.is_draining => State::Drained,
+            Some(record) if record.state == NodeState::Fenced => State::Fenced,
+            Some(_) | None => State::Ready,
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Ready => "ready",
+            State::Draining => "draining",
+            State::Drained => "drained",
+            State::Fenced => "fenced",
+            State::Unready => "unready",
+            State::Down => "down",
+        }
+    }
+}
+
+impl Placement {
+    /// Returns `None` without a leader, and for a node that hosts no partitions.
+    pub fn of(health: &ClusterHealth, node: NodeId) -> Option<Placement> {
+        let metadata = health.metadata.as_ref()?;
+        metadata.node(node)?;
+        let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
+        let leads = partitions().filter(|partition| partition.leader == Some(node)).count();
+        Some(Placement { replicas: partitions().count(), leads })
+    }
+}

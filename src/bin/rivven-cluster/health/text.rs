@@ -1,0 +1,221 @@
+//! Lays a survey out as lines of at most 100 columns.
+
+use std::time::Duration;
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::{Part, Vitals};
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+
+use super::failures;
+use super::problems::{Finding, Severity};
+use super::survey::{Placement, State, Survey};
+use crate::output::counted;
+
+pub const COLUMNS: usize = 100;
+const TITLES: [&str; 11] =
+    ["node", "role", "address", "state", "release", "lag", "replicas", "disk", "req/s", "p99", "can stop"];
+/// The column that is cut if the table is too wide, and its least width.
+const ADDRESS: usize = 2;
+const ADDRESS_WIDTH_MIN: usize = 8;
+/// The columns with numbers.
+const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
+const GAP: &str = "  ";
+const UNKNOWN: &str = "-";
+
+/// Returns the whole view. Its last line is the verdict.
+pub fn view(survey: &Survey, problems: &[Finding]) -> Vec<String> {
+    let mut lines = overview(survey);
+    lines.extend(problems.iter().flat_map(finding));
+    lines.extend(verdict(survey));
+    lines
+}
+
+/// Returns the headline and the table, and an empty line after each.
+pub fn overview(survey: &Survey) -> Vec<String> {
+    let Ok(health) = &survey.health else {
+        return vec![format!("cluster {}: no member answers", survey.cluster), String::new()];
+    };
+    let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), GAP);
+    lines.push(String::new());
+    lines.extend(table(health));
+    lines.push(String::new());
+    lines
+}
+
+/// Returns the lines of a problem, and an empty one.
+pub fn finding(finding: &Finding) -> Vec<String> {
+    let label = match finding.severity {
+        Severity::Problem => "PROBLEM",
+        Severity::Note => "NOTE",
+    };
+    let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), GAP);
+    lines.extend(wrap(&format!("{GAP}next: {}", finding.next), "        "));
+    lines.push(String::new());
+    lines
+}
+
+pub fn verdict(survey: &Survey) -> Vec<String> {
+    let Ok(health) = &survey.health else { return vec!["healthy: no".to_owned()] };
+    let mut tolerates = format!("tolerates: {}", failures(health.tolerated_failures));
+    let needed = health.members.iter().find_map(|member| Some((member.node, member.stop_obstacle.as_ref()?)));
+    if let Some((node, obstacle)) = needed
+        && health.leader.is_some()
+    {
+        tolerates += &format!("; node {node} cannot stop, because {obstacle}");
+    }
+    let mut lines = wrap(&tolerates, GAP);
+    lines.push(format!("healthy: {}", yes(health.is_healthy())));
+    lines
+}
+
+fn headline(health: &ClusterHealth) -> String {
+    let mut facts = vec![leadership(health)];
+    let learners = health.members.iter().filter(|member| member.part == Part::Learner).count();
+    facts.push(counted(health.members.len() - learners, "voter", "voters"));
+    if learners > 0 {
+        facts.push(counted(learners, "learner", "learners"));
+    }
+    if let Some(metadata) = &health.metadata
+        && metadata.partitions() > 0
+    {
+        facts.push(counted(metadata.topics().count(), "topic", "topics"));
+        facts.push(counted(metadata.partitions(), "partition", "partitions"));
+    }
+    facts.join(", ")
+}
+
+/// Says which node leads.
+pub fn leadership(health: &ClusterHealth) -> String {
+    let Some(leader) = health.members.iter().find(|member| Some(member.node) == health.leader) else {
+        return "no leader".to_owned();
+    };
+    match leader.status.as_ref().and_then(|status| status.raft.as_ref()) {
+        Some(raft) => format!("node {} leads in term {}", leader.node, raft.term),
+        None => format!("node {} leads", leader.node),
+    }
+}
+
+fn table(health: &ClusterHealth) -> Vec<String> {
+    let mut rows = vec![TITLES.map(str::to_owned)];
+    rows.extend(health.members.iter().map(|member| row(health, member)));
+    let mut widths: [usize; TITLES.len()] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    let total = widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1);
+    widths[ADDRESS] = widths[ADDRESS].saturating_sub(total.saturating_sub(COLUMNS)).max(ADDRESS_WIDTH_MIN);
+    let line = |row: &[String; TITLES.len()]| {
+        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
+            let cell = cut(cell, width);
+            if RIGHT_ALIGNED.contains(&column) {
+                format!("{cell:>width$}")
+            } else {
+                format!("{cell:<width$}")
+            }
+        });
+        cells.collect::<Vec<_>>().join(GAP).trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] {
+    let known = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
+    let vitals = member.vitals();
+    let release = match vitals {
+        Some(vitals) => Some(printable(&vitals.release)),
+        None => member.status.as_ref().map(|_| "earlier".to_owned()),
+    };
+    let p99 = vitals.and_then(|vitals| vitals.commit_p99.max(vitals.read_p99).max(vitals.produce_p99));
+    [
+        member.node.to_string(),
+        crate::members::role(member.part, health.leader == Some(member.node)).to_owned(),
+        printable(member.address.as_ref().map_or("unknown", PeerName::as_str)),
+        State::of(health, member).name().to_owned(),
+        known(release),
+        known(member.lag.map(short_number)),
+        known(Placement::of(health, member.node).map(|it| format!("{}/{}", it.leads, it.replicas))),
+        known(vitals.and_then(disk_percent).map(|percent| format!("{percent}%"))),
+        known(vitals.map(|vitals| short_number(vitals.requests_per_second))),
+        known(p99.map(short_time)),
+        yes(member.stop_obstacle.is_none()).to_owned(),
+    ]
+}
+
+/// Returns the used part of the file system, as `df` does.
+pub fn disk_percent(vitals: &Vitals) -> Option<u128> {
+    let used = u128::from(vitals.disk_used_bytes?);
+    let total = used + u128::from(vitals.disk_free_bytes?);
+    (total > 0).then(|| (used * 100).div_ceil(total))
+}
+
+fn short_number(number: u64) -> String {
+    match number {
+        ..10_000 => number.to_string(),
+        10_000..10_000_000 => format!("{}k", number / 1000),
+        10_000_000.. => format!("{}M", number / 1_000_000),
+    }
+}
+
+fn short_time(time: Duration) -> String {
+    match time.as_micros().div_ceil(100) {
+        tenths @ ..100 => format!("{}.{}ms", tenths / 10, tenths % 10),
+        tenths @ 100..100_000 => format!("{}ms", tenths / 10),
+        100_000.. => format!("{}s", time.as_secs()),
+    }
+}
+
+fn yes(holds: bool) -> &'static str {
+    if holds { "yes" } else { "no" }
+}
+
+/// Shortens a text to a width.
+pub fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
+}
+
+/// Escapes control characters, which a peer or a user could have put into a name.
+pub fn printable(text: &str) -> String {
+    let escape =
+        |letter: char| if letter.is_control() { letter.escape_debug().to_string() } else { letter.into() };
+    text.chars().map(escape).collect()
+}
+
+/// Breaks a text into lines, and indents all but the first. A command in backquotes stays on one line if it can.
+pub fn wrap(text: &str, indent: &str) -> Vec<String> {
+    let text = printable(text);
+    let mut rest: Vec<char> = text.chars().collect();
+    let mut lines = Vec::new();
+    while rest.len() > COLUMNS {
+        let is_quoted = |at: usize| rest[..at].iter().filter(|letter| **letter == '`').count() % 2 == 1;
+        let spaces = || (indent.len() + 1..=COLUMNS).rev().filter(|at| rest[*at] == ' ');
+        let end = spaces().find(|at| !is_quoted(*at)).or_else(|| spaces().next()).unwrap_or(COLUMNS);
+        lines.push(rest[..end].iter().collect());
+        rest =
+            indent.chars().chain(rest[end..].iter().copied().skip_while(|letter| *letter == ' ')).collect();
+    }
+    lines.push(rest.into_iter().collect());
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrapping_keeps_a_command_together_and_escapes_control_characters() {
+        let first = "x".repeat(90);
+        let lines = wrap(&format!("{first} `member cancel 4` \x1b[2J"), GAP);
+        assert_eq!(lines, [&first, "  `member cancel 4` \\u{1b}[2J"]);
+        let lengths: Vec<usize> =
+            wrap(&"ü".repeat(250), GAP).iter().map(|line| line.chars().count()).collect();
+        assert_eq!(lengths, [100, 100, 54]);
+    }
+
+    #[test]
+    fn figures_have_at_most_six_characters() {
+        assert_eq!([9_999, 250_000, 31_000_000].map(short_number), ["9999", "250k", "31M"]);
+        let times = [40, 2_560, 9_999_000, 12_000_000].map(Duration::from_micros);
+        assert_eq!(times.map(short_time), ["0.1ms", "2.6ms", "9999ms", "12s"]);
+    }
+}

@@ -1,0 +1,203 @@
+//! The Grafana dashboard: an overview, and below it a collapsed row for each section of the list of metrics.
+
+use rivven_cluster::driver::meter::{self, Metric};
+use serde_json::{Value, json};
+
+/// Number of columns of a dashboard.
+const COLUMNS: usize = 24;
+/// Height of a graph, and of a single figure, in rows of the dashboard.
+const GRAPH_HEIGHT: usize = 7;
+const FIGURE_HEIGHT: usize = 4;
+/// The labels by which the series of a metric can differ.
+const LEGEND: &str = "{{instance}} {{state}}{{reason}}{{kind}}{{result}}";
+
+struct Panel {
+    title: String,
+    description: String,
+    query: String,
+    unit: &'static str,
+    /// Whether it shows the latest value instead of a graph.
+    is_figure: bool,
+}
+
+pub fn dashboard() -> Value {
+    let mut y = 0;
+    let mut panels = lay_out(&figures(), 4, FIGURE_HEIGHT, &mut y);
+    panels.extend(lay_out(&graphs(), 3, GRAPH_HEIGHT, &mut y));
+    let mut metrics = meter::list();
+    metrics.retain(|metric| !metric.meaning.starts_with("former name"));
+    for section in metrics.chunk_by(|one, other| one.section == other.section) {
+        let at = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
+        y += 1;
+        let inside: Vec<Panel> = section.iter().map(panel_of).collect();
+        let inside = lay_out(&inside, 4, GRAPH_HEIGHT, &mut y.clone());
+        let title = section[0].section;
+        panels.push(
+            json!({ "type": "row", "title": title, "gridPos": at, "collapsed": true, "panels": inside }),
+        );
+    }
+    number(&mut panels, &mut 0);
+    json!({
+        "title": "Rivven cluster",
+        "uid": "rivven-cluster",
+        "schemaVersion": 39,
+        "refresh": "10s",
+        "time": { "from": "now-1h", "to": "now" },
+        "templating": { "list": [
+            { "name": "datasource", "type": "datasource", "query": "prometheus" },
+            {
+                "name": "job", "type": "query", "datasource": { "type": "prometheus", "uid": "${datasource}" },
+                "query": "label_values(rivven_has_leader, job)", "refresh": 2
+            }
+        ] },
+        "panels": panels
+    })
+}
+
+/// Returns the first row of the overview.
+fn figures() -> [Panel; 4] {
+    let figure = |title: &str, description: &str, query: &str| Panel {
+        title: title.to_owned(),
+        description: description.to_owned(),
+        // Without a running node, the figure must not keep its last value.
+        query: format!("{} or vector(0)", query.replace("JOB", "{job=\"$job\"}")),
+        unit: "none",
+        is_figure: true,
+    };
+    [
+        figure("leaders", "nodes that lead the cluster; expect 1", "sum(rivven_is_leaderJOB)"),
+        figure("ready nodes", "expect all, except during a restart", "sum(rivven_readyJOB)"),
+        figure(
+            "problems",
+            "lasting problems that the nodes report; `health` explains them",
+            "sum(rivven_problemsJOB)",
+        ),
+        figure(
+            "degraded partitions",
+            "partitions that have no leader or are under-replicated; expect 0, except during a restart or a move",
+            "max(rivven_partitions_leaderlessJOB) + sum(rivven_partitions_under_replicatedJOB)",
+        ),
+    ]
+}
+
+/// Returns the other rows of the overview.
+fn graphs() -> Vec<Panel> {
+    let graph = |title: String, description: &str, query: String, unit| Panel {
+        title,
+        description: description.to_owned(),
+        query,
+        unit,
+        is_figure: false,
+    };
+    let rate = |name: &str| format!("rate({name}{{job=\"$job\"}}[$__rate_interval])");
+    let counts =
+        ["commit", "read", "produce"].map(|what| rate(&format!("rivven_{what}_duration_seconds_count")));
+    let changes = "increase(rivven_elections_won_total{job=\"$job\"}[$__rate_interval])";
+    let mut panels = vec![
+        graph(
+            "requests".to_owned(),
+            "commands, linearizable reads and batches of records",
+            counts.join(" + "),
+            "ops",
+        ),
+        graph("leader changes".to_owned(), "elections that each node has won", changes.to_owned(), "none"),
+    ];
+    for metric in meter::list().iter().filter(|metric| metric.is_histogram) {
+        let title = format!("{}, 99th percentile", title_of(metric));
+        panels.push(graph(title, metric.meaning, quantile("0.99", metric.name), "s"));
+    }
+    panels
+}
+
+fn panel_of(metric: &Metric) -> Panel {
+    let Metric { name, is_counter, is_histogram, meaning, .. } = *metric;
+    let selected = format!("{name}{{job=\"$job\"}}");
+    let is_date = name.ends_with("_timestamp_seconds");
+    let has_bytes = name.contains("_bytes");
+    let mut title = title_of(metric);
+    let (query, unit) = if is_histogram {
+        title += ", median";
+        (quantile("0.5", name), "s")
+    } else if is_counter {
+        (format!("rate({selected}[$__rate_interval])"), if has_bytes { "Bps" } else { "ops" })
+    } else if is_date {
+        // Grafana expects dates in milliseconds.
+        (format!("{selected} * 1000"), "dateTimeFromNow")
+    } else if name.ends_with("_seconds") {
+        (selected, "s")
+    } else {
+        (selected, if has_bytes { "bytes" } else { "short" })
+    };
+    Panel { title, description: meaning.to_owned(), query, unit, is_figure: is_date }
+}
+
+fn title_of(metric: &Metric) -> String {
+    let name =
+        metric.name.trim_start_matches("rivven_").trim_end_matches("_total").trim_end_matches("_seconds");
+    name.replace('_', " ")
+}
+
+fn quantile(fraction: &str, name: &str) -> String {
+    format!("histogram_quantile({fraction}, rate({name}_bucket{{job=\"$job\"}}[$__rate_interval]))")
+}
+
+/// Places panels in rows, beginning at `y`, and moves that below them.
+fn lay_out(panels: &[Panel], per_row: usize, height: usize, y: &mut usize) -> Vec<Value> {
+    let width = COLUMNS / per_row;
+    let mut placed = Vec::new();
+    for row in panels.chunks(per_row) {
+        for (column, panel) in row.iter().enumerate() {
+            placed.push(panel.to_json(&json!({ "x": column * width, "y": *y, "w": width, "h": height })));
+        }
+        *y += height;
+    }
+    placed
+}
+
+/// Gives each panel an ID, also inside of rows.
+fn number(panels: &mut [Value], last: &mut u64) {
+    for panel in panels {
+        *last += 1;
+        panel["id"] = Value::from(*last);
+        if let Some(Value::Array(inside)) = panel.get_mut("panels") {
+            number(inside, last);
+        }
+    }
+}
+
+impl Panel {
+    fn to_json(&self, at: &Value) -> Value {
+        let datasource = json!({ "type": "prometheus", "uid": "${datasource}" });
+        // Grafana would color a figure green, whatever it means.
+        let options = if self.is_figure { json!({ "colorMode": "none" }) } else { json!({}) };
+        json!({
+            "type": if self.is_figure { "stat" } else { "timeseries" },
+            "title": self.title,
+            "description": self.description,
+            "datasource": datasource,
+            "gridPos": at,
+            "options": options,
+            "fieldConfig": { "defaults": { "unit": self.unit }, "overrides": [] },
+            "targets": [{ "refId": "A", "datasource": datasource, "expr": self.query, "legendFormat": LEGEND }]
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_panels_are_open_and_each_metric_has_a_collapsed_one() {
+        let dashboard = dashboard();
+        let (rows, open): (Vec<_>, Vec<_>) =
+            dashboard["panels"].as_array().unwrap().iter().partition(|panel| panel["type"] == "row");
+        assert_eq!(open.len(), 10);
+        assert!(rows.iter().all(|row| row["collapsed"] == true));
+        let collapsed = json!(rows).to_string();
+        for metric in meter::list().iter().filter(|metric| !metric.meaning.starts_with("former name")) {
+            let suffix = if metric.is_histogram { "_bucket" } else { "" };
+            assert!(collapsed.contains(&format!("{}{suffix}{{job=", metric.name)), "{}", metric.name);
+        }
+    }
+}
