@@ -7,6 +7,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::principal::ParseError;
 
+/// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
+pub const ACCESS_CONTROL: u16 = 5;
+/// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
+pub const ACCESS_CHANGES: u16 = 6;
+/// Lowest feature level with grants for producing.
+pub(crate) const PRODUCE_GRANTS: u16 = 7;
+
 /// Read or write access. Write access includes read access.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -41,6 +48,17 @@ pub enum Resource {
     Group,
     /// Whatever the [`Authorizer`](super::Authorizer) of your state machine names.
     Custom,
+    /// The right to append records to topics. Write access allows that and nothing else, and read access allows nothing.
+    ///
+    /// Write access to a [`Topic`](Self::Topic) includes it, so [`Grant::all`] and `FromStr` omit it. It needs feature level 7.
+    ///
+    /// ```
+    /// use rivven_cluster::access::{Access, Grant, Resource};
+    ///
+    /// let grant = Grant::exact(Access::Write, Resource::Produce, "orders");
+    /// assert_eq!(grant.to_string(), r#"produce topic="orders""#);
+    /// ```
+    Produce,
 }
 
 impl Resource {
@@ -54,6 +72,7 @@ impl Resource {
             Resource::Topic => "topic",
             Resource::Group => "group",
             Resource::Custom => "custom",
+            Resource::Produce => "produce",
         }
     }
 }
@@ -93,7 +112,7 @@ impl Grant {
         Grant { access, resource, prefix: prefix.into(), is_exact: false }
     }
 
-    /// Creates a grant for exactly one name. It needs feature level [`ACCESS_CHANGES`](super::ACCESS_CHANGES).
+    /// Creates a grant for exactly one name. It needs feature level [`ACCESS_CHANGES`].
     #[must_use]
     pub fn exact(access: Access, resource: Resource, name: impl Into<String>) -> Grant {
         Grant { access, resource, prefix: name.into(), is_exact: true }
@@ -105,6 +124,26 @@ impl Grant {
         Resource::ALL.into_iter().map(|resource| Grant::new(access, resource, prefix)).collect()
     }
 
+    /// Returns the lowest feature level whose releases can decode this grant.
+    pub(crate) fn level(&self) -> u16 {
+        if self.resource == Resource::Produce {
+            PRODUCE_GRANTS
+        } else if self.is_exact {
+            ACCESS_CHANGES
+        } else {
+            ACCESS_CONTROL
+        }
+    }
+
+    /// Returns whether this grant gives at least this access to the names that it matches.
+    pub(super) fn includes(&self, access: Access, resource: Resource) -> bool {
+        if resource == Resource::Produce {
+            return self.access == Access::Write
+                && matches!(self.resource, Resource::Produce | Resource::Topic);
+        }
+        self.resource == resource && self.access >= access
+    }
+
     /// Returns whether these grants leave nothing out.
     pub(super) fn cover_everything(grants: &[Grant]) -> bool {
         Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
@@ -114,6 +153,9 @@ impl Grant {
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.is_exact { '=' } else { ':' };
+        if (self.access, self.resource) == (Access::Write, Resource::Produce) {
+            return write!(f, "produce topic{separator}{:?}", self.prefix);
+        }
         write!(f, "{} {}{separator}{:?}", self.access, self.resource, self.prefix)
     }
 }

@@ -4,7 +4,7 @@ use core::fmt;
 use std::sync::Arc;
 
 use super::denial::Denial;
-use super::grant::{Access, Grant, Resource};
+use super::grant::{ACCESS_CONTROL, Access, Grant, Resource};
 use super::principal::Principal;
 use crate::base::id::LogIndex;
 
@@ -17,9 +17,9 @@ const QUOTED_BYTES_MAX: usize = 128;
 pub struct Permissions<'a> {
     /// The client.
     pub caller: &'a Principal,
-    /// Its grants for prefixes. [`names`](Self::names) has the exact ones.
+    /// Its grants for prefixes. [`names`](Self::names) has the exact ones, and those for producing are omitted.
     pub grants: &'a [Grant],
-    /// The first exact grant, and those after it. They are apart, so that no authorizer takes a name for a prefix.
+    /// The first grant of a later feature level, and those after it. They are apart, so that no authorizer misreads them.
     pub(crate) further: &'a [Grant],
     /// The session of the command, if it has one.
     pub session: Option<LogIndex>,
@@ -31,7 +31,8 @@ impl<'a> Permissions<'a> {
     /// Creates permissions with no session and version 1, for example to test an authorizer.
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
-        let (grants, further) = grants.split_at(grants.iter().take_while(|grant| !grant.is_exact).count());
+        let plain = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
+        let (grants, further) = grants.split_at(plain);
         Permissions { caller, grants, further, session: None, version: 1 }
     }
 
@@ -51,7 +52,7 @@ impl<'a> Permissions<'a> {
         resource: Resource,
     ) -> impl Iterator<Item = &'a Grant> + use<'a> {
         let grants = self.grants.iter().chain(self.further);
-        grants.filter(move |grant| grant.resource == resource && grant.access >= access)
+        grants.filter(move |grant| grant.includes(access, resource))
     }
 
     /// Checks that the client has this access to one name, by a prefix or by an exact grant.
@@ -83,6 +84,7 @@ impl<'a> Permissions<'a> {
         if self.prefixes(access, resource).any(|prefix| name.starts_with(prefix.as_bytes())) {
             return Ok(());
         }
+        let resource = if resource == Resource::Produce { Resource::Topic } else { resource };
         Err(self.lacks(access, format_args!("{resource} {}", quoted(name))))
     }
 

@@ -6,15 +6,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::denial::Denial;
-use super::grant::Grant;
+use super::grant::{ACCESS_CHANGES, ACCESS_CONTROL, Grant};
 use super::principal::{Caller, CertificateId, Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::shared_map::SharedMap;
 
-/// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
-pub const ACCESS_CONTROL: u16 = 5;
-/// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
-pub const ACCESS_CHANGES: u16 = 6;
 /// Maximum number of clients with grants of their own.
 const CLIENTS_MAX: usize = 1024;
 /// Maximum number of grants of one client.
@@ -80,12 +76,11 @@ pub enum Change {
 impl Change {
     /// Returns the feature level that this change needs.
     pub(crate) fn level(&self) -> u16 {
+        let highest = |grants: &[Grant], least| grants.iter().map(Grant::level).fold(least, u16::max);
         match self {
-            Change::Restrict(_, grants) if grants.iter().any(|grant| grant.is_exact) => ACCESS_CHANGES,
-            Change::Grant(..) | Change::Withdraw(..) => ACCESS_CHANGES,
-            Change::Restrict(..) | Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => {
-                ACCESS_CONTROL
-            }
+            Change::Restrict(_, grants) => highest(grants, ACCESS_CONTROL),
+            Change::Grant(_, grants) | Change::Withdraw(_, grants) => highest(grants, ACCESS_CHANGES),
+            Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => ACCESS_CONTROL,
         }
     }
 }
@@ -281,32 +276,32 @@ impl Policy {
     }
 
     fn restrict(&mut self, client: &Principal, mut grants: Vec<Grant>) {
-        // `Permissions` shows the grants before the first exact one.
-        grants.sort_by_key(|grant| grant.is_exact);
+        // `Permissions` and `split_off` cut the grants where a later feature level begins.
+        grants.sort_by_key(Grant::level);
         let is_unrestricted = Grant::cover_everything(&grants);
         self.clients.insert(*client, Arc::new(Entry { grants, is_unrestricted }));
     }
 
-    /// Returns the policy without its exact grants, as feature level 5 encodes it, and the changes that add them.
-    pub(crate) fn split_exact(&self) -> (Policy, Vec<Change>) {
-        let (mut policy, mut changes) = (self.clone(), Vec::new());
-        for (client, grants) in self.clients() {
-            let (prefixes, exact) = grants.split_at(grants.partition_point(|grant| !grant.is_exact));
-            if !exact.is_empty() {
-                policy.restrict(client, prefixes.to_vec());
-                changes.push(Change::Grant(*client, exact.to_vec()));
+    /// Removes the grants that need at least this feature level, and returns the changes that add them.
+    pub(crate) fn split_off(&mut self, level: u16) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (client, grants) in self.clone().clients() {
+            let (earlier, later) = grants.split_at(grants.partition_point(|grant| grant.level() < level));
+            if !later.is_empty() {
+                self.restrict(client, earlier.to_vec());
+                changes.push(Change::Grant(*client, later.to_vec()));
             }
         }
-        (policy, changes)
+        changes
     }
 
-    /// Reverses [`split_exact`](Self::split_exact). Unlike [`apply`](Self::apply), it keeps duplicate grants.
-    pub(crate) fn join_exact(&mut self, changes: &[Change]) {
+    /// Reverses [`split_off`](Self::split_off). Unlike [`apply`](Self::apply), it keeps duplicate grants.
+    pub(crate) fn join(&mut self, changes: &[Change]) {
         for change in changes {
-            if let Change::Grant(client, exact) = change
+            if let Change::Grant(client, later) = change
                 && let Some(entry) = self.clients.get(client)
             {
-                let grants = [entry.grants.as_slice(), exact.as_slice()].concat();
+                let grants = [entry.grants.as_slice(), later.as_slice()].concat();
                 self.restrict(client, grants);
             }
         }

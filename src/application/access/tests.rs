@@ -93,9 +93,38 @@ fn duplicate_grants_survive_a_split_and_a_join() {
     let prefix = Grant::new(Access::Read, Resource::Key, "shop/");
     let mut policy = Policy::default();
     policy.apply(&Change::Restrict(name("shop.client"), vec![exact.clone(), prefix.clone(), exact, prefix]));
-    let (mut joined, changes) = policy.split_exact();
-    joined.join_exact(&changes);
+    let mut joined = policy.clone();
+    let changes = joined.split_off(ACCESS_CHANGES);
+    joined.join(&changes);
     assert_eq!(joined, policy);
+}
+
+#[test]
+fn produce_grant_allows_only_producing_and_needs_level_7_in_every_change() {
+    let shop = name("shop.client");
+    let allowed = |grant: Grant| {
+        [
+            (Access::Write, Resource::Produce),
+            (Access::Read, Resource::Topic),
+            (Access::Write, Resource::Topic),
+        ]
+        .map(|(access, resource)| {
+            Permissions::new(&shop, core::slice::from_ref(&grant))
+                .require_name(access, resource, "orders")
+                .is_ok()
+        })
+    };
+    assert_eq!(allowed(Grant::new(Access::Write, Resource::Produce, "or")), [true, false, false]);
+    assert_eq!(allowed(Grant::exact(Access::Write, Resource::Produce, "or")), [false, false, false]);
+    assert_eq!(allowed(Grant::new(Access::Read, Resource::Produce, "")), [false, false, false]);
+    assert_eq!(allowed(Grant::new(Access::Read, Resource::Topic, "")), [false, true, false]);
+    assert_eq!(allowed(Grant::new(Access::Write, Resource::Topic, "")), [true, true, true]);
+
+    let grants = vec![Grant::new(Access::Write, Resource::Produce, "")];
+    assert!(Permissions::new(&shop, &grants).grants.is_empty());
+    for change in [Change::Restrict, Change::Grant, Change::Withdraw] {
+        assert_eq!(change(shop, grants.clone()).level(), 7);
+    }
 }
 
 #[test]

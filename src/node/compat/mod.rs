@@ -54,6 +54,7 @@
 mod envelope;
 mod exchange;
 mod extension;
+mod grants;
 mod health;
 pub(super) mod ids;
 pub(crate) mod input;

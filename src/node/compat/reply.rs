@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 
 use super::envelope::{self, Tagged};
+use super::grants;
 use crate::base::id::LogIndex;
 use crate::node::Reply;
 use crate::node::protocol::request::NodeReply;
@@ -15,12 +16,8 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
         NodeReply::Lineage(lineage) => envelope::encode(lineage),
         NodeReply::Enrollment(response) => envelope::encode(response),
         NodeReply::Exported { key, result, data } => Tagged::Exported(*key, *result).encode_with_data(data),
-        // Release 0.1.3 cannot decode exact grants, and ignores what follows the policy.
-        NodeReply::Policy(policy) => match policy.split_exact() {
-            (policy, exact) if exact.is_empty() => envelope::encode(&policy),
-            parts => envelope::encode(&parts),
-        },
-        NodeReply::Access(answer) => envelope::encode(answer),
+        NodeReply::Policy(policy) => grants::encode_policy(policy),
+        NodeReply::Access(answer) => grants::encode_answer(answer),
         NodeReply::VirtualNodes(count) => envelope::encode(count),
         NodeReply::Moves(moves) => envelope::encode(moves),
         NodeReply::PolicyError(error) => envelope::encode(error),
@@ -36,17 +33,6 @@ impl Reply {
     pub(crate) fn node_answer<T: DeserializeOwned>(&self) -> Option<T> {
         let Reply::Answer { answer, .. } = self else { return None };
         envelope::decode(answer)
-    }
-
-    /// Decodes [`NodeReply::Policy`].
-    pub(in crate::node) fn decode_policy(&self) -> Option<crate::application::access::Policy> {
-        use crate::application::access::{Change, Policy};
-
-        let Some((mut policy, exact)) = self.node_answer::<(Policy, Vec<Change>)>() else {
-            return self.node_answer();
-        };
-        policy.join_exact(&exact);
-        Some(policy)
     }
 
     /// Decodes [`NodeReply::Exported`].

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
-use crate::application::access::{Access, Sender};
+use crate::application::access::Sender;
 use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::library_box::LibraryBox;
@@ -25,7 +25,7 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::NodeReply;
-use crate::node::requests::permissions::{check_records, mailbox, may_still_read};
+use crate::node::requests::permissions::{TopicAccess, check_records, mailbox, may_still_read};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Output, Partitioning, Rejection, Reply};
@@ -246,7 +246,7 @@ impl ReplicaHost {
         epoch: Option<LeaderEpoch>,
         ask: PartitionRequest,
     ) {
-        let access = if matches!(ask, PartitionRequest::Produce(_)) { Access::Write } else { Access::Read };
+        let access = TopicAccess::of_request(&ask);
         match check_records(cx, &sender, access, partition) {
             Ok(()) => {}
             // Clients of earlier releases can decode this.
@@ -258,7 +258,7 @@ impl ReplicaHost {
         let now = cx.now;
         match &mut self.replicas {
             Some(replicas) if replicas.replica(partition).is_some() => {
-                if access == Access::Read {
+                if access == TopicAccess::Read {
                     self.readers.single.insert(id, (sender, partition));
                 }
                 replicas.handle_ask(now, id, (partition, epoch), ask);
@@ -288,7 +288,7 @@ impl ReplicaHost {
         }
         exchange.session = mailbox(cx, &sender, exchange.session);
         let check = |it: &Addressed| {
-            let access = if it.question.is_write() { Access::Write } else { Access::Read };
+            let access = TopicAccess::of_question(&it.question);
             check_records(cx, &sender, access, it.partition)
         };
         if replicas.handle_exchange(cx.now, id, exchange, check) {

@@ -13,7 +13,8 @@ use crate::node::context::Context;
 use crate::node::protocol::request::Submitted;
 use crate::node::{Caller, Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
-use crate::partition::replicas::io::PartitionRequestError;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
 /// Asks the authorizer of the state machine about a command or a query.
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
@@ -147,24 +148,57 @@ pub(in crate::node) fn check_query(
     Ok(())
 }
 
+/// What a request does with a topic.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::node) enum TopicAccess {
+    Read,
+    Produce,
+    /// Deletes records, or changes the topic.
+    Manage,
+}
+
+impl TopicAccess {
+    pub(in crate::node) fn of_request(request: &PartitionRequest) -> TopicAccess {
+        match request {
+            PartitionRequest::Produce(_) => TopicAccess::Produce,
+            PartitionRequest::Consume(_) | PartitionRequest::Offsets => TopicAccess::Read,
+        }
+    }
+
+    pub(in crate::node) fn of_question(question: &Question) -> TopicAccess {
+        if question.is_of_producer() {
+            TopicAccess::Produce
+        } else if question.is_write() {
+            TopicAccess::Manage
+        } else {
+            TopicAccess::Read
+        }
+    }
+}
+
 /// Checks a request for the records of a partition.
 pub(in crate::node) fn check_records(
     cx: &Context,
     sender: &Sender,
-    access: Access,
+    access: TopicAccess,
     partition: PartitionId,
 ) -> Result<(), PartitionRequestError> {
     let Some(permissions) = permissions_of(cx, &cx.access.policy, sender) else { return Ok(()) };
     let topic =
         cx.metadata().topic(partition.topic).ok_or(PartitionRequestError::PartitionUnknown(partition))?;
-    let allowed = permissions.require_name(access, Resource::Topic, &topic.spec.name);
+    let (access, resource) = match access {
+        TopicAccess::Read => (Access::Read, Resource::Topic),
+        TopicAccess::Produce => (Access::Write, Resource::Produce),
+        TopicAccess::Manage => (Access::Write, Resource::Topic),
+    };
+    let allowed = permissions.require_name(access, resource, &topic.spec.name);
     allowed.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
 }
 
 /// Returns whether a sender may get the records for which it has waited.
 pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: PartitionId) -> bool {
     check_sender(cx, sender, Rank::Client).is_ok()
-        && check_records(cx, sender, Access::Read, partition).is_ok()
+        && check_records(cx, sender, TopicAccess::Read, partition).is_ok()
 }
 
 /// Returns the mailbox for a session of exchanges. No client can reach that of another name.

@@ -1,10 +1,10 @@
 //! Connects the space of the disk to the replicas and the controller, and changes replication factors.
 
-use crate::application::access::{Access, Sender};
+use crate::application::access::Sender;
 use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::requests::permissions::check_records;
+use crate::node::requests::permissions::{TopicAccess, check_records};
 use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Core, Event, Rejection};
 use crate::partition::controller::DiskQuery;
@@ -97,7 +97,7 @@ impl Core<'_> {
         }
         let partition = PartitionId { topic: change.topic, number: 0 };
         if let Err(PartitionRequestError::Denied(reason)) =
-            check_records(cx, sender, Access::Write, partition)
+            check_records(cx, sender, TopicAccess::Manage, partition)
         {
             return cx.refuse_request(id, Rejection::Denied(reason));
         }

@@ -30,6 +30,7 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// | 7 | 0.1.5 | The hash of a state tells different content from a different order. |
 /// | | | A topic's replication factor can change, and a topic can be created while a minority of its nodes is inactive. |
 /// | | | A new cluster records the size of its hash ring. |
+/// | | | A client can be granted producing alone. |
 ///
 /// A cluster lacks the features of the levels above its own. It also differs from the manual in the following ways.
 ///

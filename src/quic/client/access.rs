@@ -92,7 +92,7 @@ impl Client {
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.carry_out(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        Ok((applied, reply.node_answer().ok_or_else(outdated)?))
+        Ok((applied, reply.access_answer().ok_or_else(outdated)?))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -101,7 +101,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if the name is not that of a client, if the policy would exceed a limit, or like [`Client::policy`].
+    /// Fails if the name is not that of a client, if the policy would exceed a limit, if a grant needs a higher feature level, or
+    /// like [`Client::policy`].
     pub async fn restrict(&self, client: Principal, grants: Vec<Grant>) -> Result<(), AccessError> {
         self.change_policy(Change::Restrict(client, grants)).await
     }

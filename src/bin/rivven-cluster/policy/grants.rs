@@ -8,9 +8,12 @@ pub struct GrantOptions {
     /// Reading, such as `key:config/` for a prefix, or `key=config/mode` for exactly one name.
     #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Read, text))]
     read: Vec<Argument>,
-    /// Reading and writing, such as `topic:orders-` or `topic=orders`.
+    /// Reading and writing, such as `key:shop/`. For a topic, that includes deleting it.
     #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Write, text))]
     write: Vec<Argument>,
+    /// Only appending records, such as `topic=orders` or `topic:orders-`.
+    #[arg(long, value_name = "topic=NAME", value_parser = parse_produce)]
+    produce: Vec<Argument>,
 }
 
 /// The grants of one argument, which differ only in their kind.
@@ -32,10 +35,19 @@ fn parse(access: Access, text: &str) -> Result<Argument, String> {
     Ok(Argument(grants))
 }
 
+fn parse_produce(text: &str) -> Result<Argument, &'static str> {
+    let grant = match (text.strip_prefix("topic="), text.strip_prefix("topic:")) {
+        (Some(name), _) => Grant::exact(Access::Write, Resource::Produce, name),
+        (None, Some(prefix)) => Grant::new(Access::Write, Resource::Produce, prefix),
+        (None, None) => return Err("expected topic=NAME or topic:PREFIX, such as topic=orders"),
+    };
+    Ok(Argument(vec![grant]))
+}
+
 impl GrantOptions {
     /// Iterates over the grants of each argument.
     pub fn arguments(&self) -> impl Iterator<Item = &[Grant]> {
-        self.read.iter().chain(&self.write).map(|argument| &argument.0[..])
+        self.read.iter().chain(&self.write).chain(&self.produce).map(|argument| &argument.0[..])
     }
 
     pub fn all(&self) -> Vec<Grant> {
@@ -52,8 +64,10 @@ impl GrantOptions {
 
 fn slip(grants: &[Grant]) -> Option<String> {
     let Grant { resource, prefix: name, is_exact, .. } = grants.first()?;
+    let resource = if *resource == Resource::Produce { Resource::Topic } else { *resource };
     let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
-    let is_of_topics = grants.iter().any(|grant| grant.resource == Resource::Topic);
+    let is_of_topics =
+        grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
     let is_quote = |letter: char| "\"'“”‘’".contains(letter);
     let problem = if name.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
@@ -115,5 +129,8 @@ mod tests {
         for text in ["key:shop/", "all:a-", "topic=orders", "key:a=b", "key=a:b", "lock:nightly job"] {
             assert!(!has_note(text), "{text}");
         }
+        assert!(
+            slip(&parse_produce("topic=a/b").unwrap().0).unwrap().starts_with("topic=\"a/b\" can match no")
+        );
     }
 }

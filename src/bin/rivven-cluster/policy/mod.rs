@@ -5,7 +5,9 @@ mod issue;
 
 use std::path::PathBuf;
 
-use rivven_cluster::access::{CertificateId, Grant, Permissions, Policy, Principal, Revocation, Sender};
+use rivven_cluster::access::{
+    CertificateId, Grant, Permissions, Policy, Principal, Resource, Revocation, Sender,
+};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
 use rivven_cluster::sorted_map::SortedMap;
@@ -15,6 +17,8 @@ use self::grants::{GrantOptions, listed};
 use self::issue::Issuance;
 use crate::access::Access;
 use crate::output::{Failure, print_json};
+
+const GRANT_OPTIONS: [&str; 3] = ["read", "write", "produce"];
 
 /// Issue named certificates, restrict clients, and revoke access.
 ///
@@ -47,7 +51,7 @@ enum Action {
         #[command(flatten)]
         grants: GrantOptions,
         /// Allow nothing.
-        #[arg(long, conflicts_with_all = ["read", "write"], required_unless_present_any = ["read", "write"])]
+        #[arg(long, conflicts_with_all = GRANT_OPTIONS, required_unless_present_any = GRANT_OPTIONS)]
         nothing: bool,
     },
     /// Add grants to those of a restricted client.
@@ -104,7 +108,7 @@ enum Action {
 }
 
 #[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("grants").args(["read", "write"]).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("grants").args(GRANT_OPTIONS).required(true).multiple(true))]
 struct Edit {
     /// Name of the client, such as `shop.client`.
     name: Principal,
@@ -226,10 +230,12 @@ async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), F
         left.is_none_or(|left| left.require_name(grant.access, grant.resource, &grant.prefix).is_ok())
     };
     for grant in grants.all().into_iter().filter(is_covered) {
-        eprintln!(
-            "note: another grant still lets {name} {} {} {:?}",
-            grant.access, grant.resource, grant.prefix
-        );
+        let action = if grant.resource == Resource::Produce {
+            "produce to topic".to_owned()
+        } else {
+            format!("{} {}", grant.access, grant.resource)
+        };
+        eprintln!("note: another grant still lets {name} {action} {:?}", grant.prefix);
     }
     Ok(())
 }

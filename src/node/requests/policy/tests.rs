@@ -245,6 +245,16 @@ fn the_policy_needs_its_feature_level() {
         "earlier releases cannot read a name");
 }
 
+#[test]
+fn a_produce_grant_needs_level_7() {
+    let limits = Limits { feature_level_max: 6, ..Limits::default() };
+    let mut cluster = Cluster::form_with(limits, vec![Echo; 3]);
+    let grants = vec![Grant::exact(Access::Write, Resource::Produce, "orders")];
+    let producing = Change::Restrict("shop.client".parse().unwrap(), grants);
+    assert_eq!(change(&mut cluster, "operator", restrict("shop.client", "shop/")), Ok(()));
+    assert_eq!(change(&mut cluster, "operator", producing), Err(PolicyError::LevelTooLow(7)));
+}
+
 /// Answers with the name of the caller. Its authorizer panics on one command.
 #[derive(Clone)]
 struct Echo;

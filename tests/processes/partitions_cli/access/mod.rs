@@ -2,6 +2,7 @@
 
 mod changes;
 mod issuing;
+mod producing;
 mod renewal;
 
 use std::fs::{self, File};

@@ -275,12 +275,20 @@ impl Permissions {
 /// Tenants have their grants for all topics or for none, so one name stands for each.
 const READS: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
 const WRITES: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
+const APPENDS: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
 
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
-        let is_write = |question: &Question| {
-            matches!(question, Question::Delete(_) | Question::Admits(..))
+        let need_of = |question: &Question| {
+            if matches!(question, Question::Delete(_)) {
+                WRITES
+            } else if matches!(question, Question::Admits(..))
                 || matches!(question.plain(), PartitionRequest::Produce(_))
+            {
+                APPENDS
+            } else {
+                READS
+            }
         };
         let (mut session, is_proposal) = (None, matches!(request, Request::Propose(_)));
         let (needs, is_in_order) = if let Request::Propose(proposal) = request {
@@ -291,10 +299,7 @@ impl PendingRequest {
             let needs = proposal.command().map(|command| needs_of_command(command));
             (needs.unwrap_or_else(|| Vec::from_iter(is_of_topic.then_some(WRITES))), true)
         } else if request.is_of_records() {
-            (
-                questions(request).iter().map(|(.., it)| if is_write(it) { WRITES } else { READS }).collect(),
-                false,
-            )
+            (questions(request).iter().map(|(.., it)| need_of(it)).collect(), false)
         } else if let Request::Query { query } | Request::QueryStale { query } = request {
             let needs = needs_of_query(query);
             let is_of_state = !needs.is_empty();

@@ -77,7 +77,11 @@ impl Model {
                     && !grant.is_exact
                     && grant.prefix == rivven_cluster::kv::SYSTEM_PREFIX
             };
-            grants.iter().any(|it| covers(it) && ((it.resource == *resource && matches(it)) || is_system(it)))
+            let is_of_kind = |grant: &Grant| {
+                grant.resource == *resource
+                    || (grant.resource, *resource) == (Resource::Topic, Resource::Produce)
+            };
+            grants.iter().any(|it| covers(it) && ((is_of_kind(it) && matches(it)) || is_system(it)))
         };
         let missing = needs.iter().find(|need| !is_granted(need))?;
         Some(format!("{} lacks {missing:?}", sender.principal))

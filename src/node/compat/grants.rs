@@ -1,0 +1,92 @@
+//! Grants of later feature levels follow the reply that earlier releases decode, because those ignore trailing bytes.
+//!
+//! Release 0.1.3 cannot decode exact grants, and 0.1.4 cannot decode grants for producing. Each lists a policy without them.
+
+use bytes::Bytes;
+
+use super::envelope;
+use crate::application::access::{ACCESS_CHANGES, Change, Grant, PRODUCE_GRANTS, Policy};
+use crate::node::Reply;
+use crate::node::protocol::request::AccessAnswer;
+
+pub(super) fn encode_policy(policy: &Policy) -> Bytes {
+    let mut policy = policy.clone();
+    let producing = policy.split_off(PRODUCE_GRANTS);
+    let exact = policy.split_off(ACCESS_CHANGES);
+    if !producing.is_empty() {
+        envelope::encode(&(policy, exact, producing))
+    } else if !exact.is_empty() {
+        envelope::encode(&(policy, exact))
+    } else {
+        envelope::encode(&policy)
+    }
+}
+
+pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
+    let AccessAnswer::OwnGrants(Some(grants)) = answer else { return envelope::encode(answer) };
+    let (earlier, producing): (Vec<Grant>, Vec<Grant>) =
+        grants.iter().cloned().partition(|grant| grant.level() < PRODUCE_GRANTS);
+    if producing.is_empty() {
+        return envelope::encode(answer);
+    }
+    envelope::encode(&(AccessAnswer::OwnGrants(Some(earlier)), producing))
+}
+
+impl Reply {
+    /// Decodes the result of [`encode_policy`].
+    pub(in crate::node) fn decode_policy(&self) -> Option<Policy> {
+        let (mut policy, exact, producing): (Policy, Vec<Change>, Vec<Change>) = self
+            .node_answer()
+            .or_else(|| self.node_answer().map(|(policy, exact)| (policy, exact, Vec::new())))
+            .or_else(|| self.node_answer().map(|policy| (policy, Vec::new(), Vec::new())))?;
+        policy.join(&exact);
+        policy.join(&producing);
+        Some(policy)
+    }
+
+    /// Decodes the result of [`encode_answer`].
+    #[cfg(any(test, feature = "quic-base"))]
+    pub(crate) fn access_answer(&self) -> Option<AccessAnswer> {
+        let answer = self.node_answer()?;
+        let AccessAnswer::OwnGrants(Some(mut grants)) = answer else { return Some(answer) };
+        if let Some((_, producing)) = self.node_answer::<(AccessAnswer, Vec<Grant>)>() {
+            grants.extend(producing);
+        }
+        Some(AccessAnswer::OwnGrants(Some(grants)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::assert_matches;
+
+    use super::*;
+    use crate::application::access::{Access, Resource};
+    use crate::base::id::LogIndex;
+
+    /// The reply begins with the bytes that the same node would send without the later grants.
+    #[test]
+    fn earlier_releases_see_only_the_grants_that_they_know() {
+        let grants = [
+            Grant::new(Access::Read, Resource::Key, "config/"),
+            Grant::exact(Access::Read, Resource::Topic, "prices"),
+            Grant::exact(Access::Write, Resource::Produce, "orders"),
+            Grant::new(Access::Write, Resource::Produce, "log-"),
+        ];
+        let policy = |grants: &[Grant]| {
+            let mut policy = Policy::default();
+            policy.apply(&Change::Restrict("shop.client".parse().unwrap(), grants.to_vec()));
+            policy
+        };
+        let own = |grants: &[Grant]| encode_answer(&AccessAnswer::OwnGrants(Some(grants.to_vec())));
+        let reply = |answer| Reply::Answer { applied: LogIndex::default(), answer };
+        for known in [&grants[..1], &grants[..2], &grants[..]] {
+            assert!(encode_policy(&policy(&grants)).starts_with(&encode_policy(&policy(known))));
+        }
+        assert!(own(&grants).starts_with(&own(&grants[..2])));
+        for grants in [&grants[..1], &grants[..2], &grants[2..], &grants[..]] {
+            assert_eq!(reply(encode_policy(&policy(grants))).decode_policy(), Some(policy(grants)));
+            assert_matches!(reply(own(grants)).access_answer(), Some(AccessAnswer::OwnGrants(Some(own))) if own == grants);
+        }
+    }
+}
