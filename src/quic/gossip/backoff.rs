@@ -1,0 +1,59 @@
+//! Backs off from an address at which another process has answered instead of the member that was dialed.
+//!
+//! Members contact a dead member for a day. If another cluster gets its address meanwhile, each attempt is a failed handshake
+//! in the metrics and the audit logs of both clusters. Attempts do not stop altogether, because the member itself may run there
+//! with a wrong certificate, which an operator will correct. Seeds have no backoff, so a wrong seed keeps being reported.
+
+use core::time::Duration;
+use std::net::SocketAddr;
+
+use tokio::time::Instant;
+
+use crate::base::id::NodeId;
+use crate::base::sorted_map::SortedMap;
+
+/// First and longest pause. Each is four times as long as the one before.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Maximum number of members with a pause. Beyond it, the one with the lowest ID is forgotten.
+const MEMBERS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Backoff {
+    pauses: SortedMap<NodeId, Pause>,
+}
+
+struct Pause {
+    address: SocketAddr,
+    began: Instant,
+    length: Duration,
+}
+
+impl Backoff {
+    /// Checks whether a member must not be dialed at an address now.
+    pub(super) fn is_paused(&self, now: Instant, member: NodeId, address: SocketAddr) -> bool {
+        self.pause_of(member, address).is_some_and(|pause| now < pause.began + pause.length)
+    }
+
+    /// Notes that another process has answered at the address of a member.
+    pub(super) fn note_stranger(&mut self, now: Instant, member: NodeId, address: SocketAddr) {
+        // Concurrent dials fail together.
+        if self.is_paused(now, member, address) {
+            return;
+        }
+        let length = self.pause_of(member, address).map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last.length * 4));
+        self.pauses.insert(member, Pause { address, began: now, length });
+        if self.pauses.len() > MEMBERS_MAX {
+            self.pauses.pop_first();
+        }
+    }
+
+    /// Notes that a member is connected, whichever side has dialed.
+    pub(super) fn reset(&mut self, member: NodeId) {
+        self.pauses.remove(&member);
+    }
+
+    fn pause_of(&self, member: NodeId, address: SocketAddr) -> Option<&Pause> {
+        self.pauses.get(&member).filter(|pause| pause.address == address)
+    }
+}
