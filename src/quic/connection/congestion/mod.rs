@@ -10,6 +10,7 @@
 
 mod ceiling;
 mod floor;
+mod shortest;
 
 use core::any::Any;
 use core::time::Duration;
@@ -21,6 +22,7 @@ use quinn_proto::RttEstimator;
 
 use self::ceiling::Ceiling;
 use self::floor::Floor;
+use self::shortest::ShortestRoundTrip;
 
 /// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
 /// 12,000 fits the internet. With it, a message of 100 KB waits for several acknowledgements, each of which the
@@ -34,6 +36,7 @@ struct Corrected {
     cubic: Box<dyn Controller>,
     floor: Floor,
     ceiling: Ceiling,
+    shortest: ShortestRoundTrip,
     /// Time of the first acknowledgement.
     answered: Option<Instant>,
     /// Time of the last reduction, and the window before it less the bytes that were lost of it.
@@ -48,6 +51,7 @@ impl ControllerFactory for Congestion {
             cubic: Arc::new(cubic).build(now, mtu),
             floor: Floor::new(now),
             ceiling: Ceiling::new(now),
+            shortest: ShortestRoundTrip::new(now),
             answered: None,
             recovery: None,
         })
@@ -57,10 +61,11 @@ impl ControllerFactory for Congestion {
 impl Controller for Corrected {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.answered.get_or_insert(now);
-        self.ceiling.acknowledge(now, bytes, rtt.min(), rtt.get());
+        let shortest = self.shortest.acknowledge(now, sent, app_limited, rtt.min());
+        self.ceiling.acknowledge(now, bytes, shortest, rtt.get());
         // A window that is not used must not grow.
         self.cubic.on_ack(now, sent, bytes, app_limited || self.ceiling.bytes() < self.cubic.window(), rtt);
-        self.floor.acknowledge(now, bytes, app_limited, rtt.min(), rtt.get());
+        self.floor.acknowledge(now, bytes, app_limited, shortest, rtt.get());
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
