@@ -17,6 +17,7 @@ use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
 use crate::node::Lineage;
 use crate::quic::connection::endpoint::{self, EndpointRole};
+use crate::quic::connection::timeouts::Timeouts;
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
 
 /// # Connecting
@@ -37,7 +38,9 @@ impl Client {
         if config.addresses.is_empty() {
             return Err(EndpointError::NoAddress);
         }
-        let (endpoint, renewable) = endpoint::open(environment, credentials, &EndpointRole::Client)?;
+        let timeouts = Timeouts::of_client(config.timeout);
+        let (endpoint, renewable) =
+            endpoint::open_with(environment, credentials, &EndpointRole::Client, timeouts)?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
         let connections =

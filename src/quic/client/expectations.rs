@@ -10,9 +10,10 @@ use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::client::Failure;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Lineage, Rejection, Reply};
-use crate::quic::connection::dial::{DIAL_TIMEOUT, DialError, dial};
+use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::identify;
+use crate::quic::connection::timeouts::DIAL_TIMEOUT;
 
 /// Time for which only the advertised address of the local node is dialed.
 const HEAD_START: Duration = Duration::from_millis(200);

@@ -13,6 +13,7 @@ pub(super) mod reason;
 pub(super) mod renewal;
 pub(super) mod rotation;
 pub(super) mod socket;
+pub(super) mod timeouts;
 pub(super) mod trust;
 mod udp;
 mod writer;

@@ -15,6 +15,7 @@ use super::disk_usage::DiskUsage;
 use super::embedded::{BoxedClock, Embedded, Observers, OwnerObservers};
 use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
+use super::transport::TransportSettings;
 use crate::base::id::{NodeId, PeerName};
 use crate::driver::callers::DescribeHost;
 use crate::driver::event_loop::EventLoop;
@@ -25,6 +26,7 @@ use crate::driver::workers::Workers;
 use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watched};
 use crate::flight::Key;
 use crate::node::{Caller, Durable, StartError};
+use crate::quic::connection::timeouts::Timeouts;
 use crate::quic::server::newcomers::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 use crate::storage::{Owner, Storage, StorageError, SystemFolder, open_folder};
@@ -219,15 +221,13 @@ impl NodeSettings {
                 Recorder::new(settings, handle.clone(), key)
             })
             .unzip();
-        let mut transport = QuicTransport::start_with_newcomers(
-            &seams,
-            &credentials,
-            config.peers,
-            &handle,
-            connections,
-            trigger.clone(),
-            tether.newcomers.take(),
-        )?;
+        let settings = TransportSettings {
+            limits: connections,
+            timeouts: Timeouts::of_node(config.timing.election_timeout.end),
+            recorder: trigger.clone(),
+            newcomers: tether.newcomers.take(),
+        };
+        let mut transport = QuicTransport::start_with(&seams, &credentials, config.peers, &handle, settings)?;
         if config.gossip.is_some() {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;

@@ -26,10 +26,10 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::driver::audit;
 use crate::node::Caller;
-use crate::quic::connection::endpoint::IDLE_TIMEOUT;
 use crate::quic::connection::endpoint::acceptor::ExpiredPeer;
 use crate::quic::connection::reason::Reason;
 use crate::quic::connection::socket::canonical;
+use crate::quic::connection::timeouts::IDLE_TIMEOUT;
 
 /// Maximum duration of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

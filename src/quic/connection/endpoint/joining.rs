@@ -22,6 +22,7 @@ use super::{
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
+use crate::quic::connection::timeouts::Timeouts;
 use crate::quic::tls::credentials::is_self_signed;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::server_name;
@@ -96,7 +97,7 @@ impl Endpoint {
         tls.alpn_protocols = [INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
         let mut config = with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
-        let mut transport = transport_config(&EndpointRole::Node);
+        let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
         transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
         Some(Arc::new(config))
@@ -170,7 +171,7 @@ impl JoinEndpoint {
         );
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config
-            .transport_config(Arc::new(transport_config(&EndpointRole::Client)))
+            .transport_config(Arc::new(transport_config(&EndpointRole::Client, Timeouts::DEFAULT)))
             .initial_dst_cid_provider(Arc::new(move || id));
         Ok(config)
     }

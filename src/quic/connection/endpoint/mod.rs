@@ -33,6 +33,7 @@ use self::acceptor::Acceptor;
 use self::keys::{ResetKey, secrets, with_tokens};
 use super::congestion::Congestion;
 use super::names::{Names, Resolver, SystemResolver};
+use super::timeouts::{KEEP_ALIVE, Timeouts};
 use super::trust::{Trust, verify};
 use super::udp::Udp;
 use crate::application::access::{Principal, Sender};
@@ -78,10 +79,6 @@ const SESSIONS_MAX: usize = 1024;
 /// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
 const TICKETS: usize = 2;
 
-/// Idle time after which a connection is considered lost.
-pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval between keep-alive packets on an idle connection.
-pub(in crate::quic) const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Assumed round-trip time before it is measured. It determines how soon an unanswered first packet is repeated.
 /// Clusters have shorter round trips than the internet, for which quinn assumes 333 ms.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -204,6 +201,7 @@ struct TlsSettings {
     wall: Arc<dyn TimeProvider>,
     entropy: Seed,
     purpose: EndpointRole,
+    timeouts: Timeouts,
     /// Number of times that the credentials were replaced.
     renewals: u64,
 }
@@ -238,6 +236,10 @@ impl Endpoint {
     /// Returns the names that were looked up for this endpoint.
     pub(in crate::quic) fn names(&self) -> &Arc<Names> {
         &self.names
+    }
+
+    pub(in crate::quic) fn timeouts(&self) -> Timeouts {
+        lock(&self.source).0.timeouts
     }
 
     /// Returns the name and the ID of the current certificate.
@@ -322,11 +324,22 @@ pub(in crate::quic) fn open(
     credentials: &Credentials,
     purpose: &EndpointRole,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
+    open_with(environment, credentials, purpose, Timeouts::DEFAULT)
+}
+
+/// Works as [`open`], with other timeouts.
+pub(in crate::quic) fn open_with(
+    environment: &Environment,
+    credentials: &Credentials,
+    purpose: &EndpointRole,
+    timeouts: Timeouts,
+) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
     let tls_settings = TlsSettings {
         crypto: Arc::clone(&environment.crypto),
         wall: Arc::clone(&environment.wall),
         entropy: environment.entropy,
         purpose: purpose.clone(),
+        timeouts,
         renewals: 0,
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
@@ -431,7 +444,7 @@ fn acceptor(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<Option<Acceptor>, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, purpose, .. } = tls_settings;
+    let TlsSettings { crypto, wall, entropy, purpose, timeouts, .. } = tls_settings;
     if matches!(purpose, EndpointRole::Client) {
         return Ok(None);
     }
@@ -455,7 +468,7 @@ fn acceptor(
     let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = with_tokens(crypto, *entropy, Arc::clone(wall));
-    let mut transport = transport_config(purpose);
+    let mut transport = transport_config(purpose, *timeouts);
     if matches!(purpose, EndpointRole::Node) {
         transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
     }
@@ -467,7 +480,7 @@ fn client_config(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, purpose, renewals } = tls_settings;
+    let TlsSettings { crypto, wall, entropy, purpose, timeouts, renewals } = tls_settings;
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(in_tls)?
@@ -481,17 +494,17 @@ fn client_config(
     };
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(transport_config(purpose)));
+    config.transport_config(Arc::new(transport_config(purpose, *timeouts)));
     let ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewals)));
     config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
     Ok(config)
 }
 
-fn transport_config(purpose: &EndpointRole) -> quinn::TransportConfig {
+fn transport_config(purpose: &EndpointRole, timeouts: Timeouts) -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(ACK_THRESHOLD);
-    let idle = quinn::IdleTimeout::try_from(IDLE_TIMEOUT).expect("two seconds fit");
+    let idle = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
     let mut path_search = quinn::MtuDiscoveryConfig::default();
     path_search.upper_bound(DATAGRAM_BYTES_MAX);
     config

@@ -1,0 +1,59 @@
+//! The timeouts of an endpoint's connections. Those of a node grow with its election timeout.
+//!
+//! QUIC uses the shorter idle timeout of the two ends. A client keeps the default, because it fails over only when its
+//! connection ends. So a link is as patient as the less patient of its nodes, and a client notices a crash as early with any node.
+
+use core::time::Duration;
+
+/// Default of the maximum time for connecting, after the name was resolved.
+///
+/// A longer dial starts new attempts at this interval. QUIC doubles its pauses, so the earlier ones would be late to find a node
+/// that has restarted.
+pub(in crate::quic) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Idle time after which a connection is considered lost, unless [`Timeouts`] lengthens it.
+pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between keep-alive packets on an idle connection.
+pub(super) const KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// Longest election timeout that leaves the defaults unchanged, and the one from which the timeouts grow no further.
+const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::quic) struct Timeouts {
+    /// Maximum duration of a dial, which takes two round trips.
+    pub(in crate::quic) handshake: Duration,
+    /// QUIC's idle timeout. It also ends a dial that gets no answer at all.
+    pub(in crate::quic) idle: Duration,
+    /// Time without an ACK or PING frame from the peer after which a link reconnects.
+    pub(in crate::quic) silence: Duration,
+}
+
+impl Timeouts {
+    pub(in crate::quic) const DEFAULT: Timeouts =
+        Timeouts { handshake: DIAL_TIMEOUT, idle: IDLE_TIMEOUT, silence: KEEP_ALIVE.saturating_mul(3) };
+
+    /// Returns the timeouts of a node with this upper bound of the election timeout.
+    pub(in crate::quic) fn of_node(election_timeout: Duration) -> Timeouts {
+        let unit = election_timeout.clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
+        Timeouts { handshake: unit * 2, idle: unit * 2, silence: unit * 3 / 2 }
+    }
+
+    /// Returns the timeouts of a client with this timeout for a request.
+    pub(in crate::quic) fn of_client(request_timeout: Duration) -> Timeouts {
+        let handshake = request_timeout.clamp(DIAL_TIMEOUT, ELECTION_TIMEOUT_MAX * 2);
+        Timeouts { handshake, ..Timeouts::DEFAULT }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Timing;
+
+    #[test]
+    fn only_a_longer_election_timeout_changes_the_timeouts() {
+        let default = Timing::default().election_timeout.end;
+        assert_eq!([default / 10, default].map(Timeouts::of_node), [Timeouts::DEFAULT; 2]);
+        assert_eq!(Timeouts::of_node(default * 4).silence, Timeouts::DEFAULT.silence * 4);
+    }
+}
