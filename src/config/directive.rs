@@ -28,7 +28,8 @@ pub(super) const FOUNDED: Directive = Directive {
 
 impl Directive {
     pub(super) fn is_in(&self, text: &str) -> bool {
-        text.lines().any(|line| line.trim_start().starts_with(self.label))
+        // In YAML, a lone CR ends a line, too.
+        text.split(['\n', '\r']).any(|line| line.trim_start().starts_with(self.label))
     }
 
     /// Returns a warning if a file is readable, and lacks this line.
@@ -64,5 +65,18 @@ impl Directive {
         let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
         let start = if text.ends_with('\n') { "" } else { end };
         format!("{start}{}. {}{end}", self.label, self.explanation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directive_is_found_after_each_kind_of_line_end() {
+        for end in ["\n", "\r\n", "\r"] {
+            assert!(ENROLLED.is_in(&format!("cluster:{end}  # rivven: enrolled{end}")), "{end:?}");
+            assert!(!ENROLLED.is_in(&format!("cluster: # rivven: enrolled{end}")), "{end:?}");
+        }
     }
 }

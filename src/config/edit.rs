@@ -4,6 +4,7 @@ use core::ops::Range;
 
 /// Sets a key under `cluster`, or in one of its sections. Returns `None` if a mapping on the way is in flow style.
 pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> Option<String> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let (mut block, mut indent) = (0..lines.len(), 0);
     for name in ["cluster"].into_iter().chain(section) {
@@ -57,6 +58,7 @@ mod tests {
         let text = set(&text, None, "rack", "\"a\"").unwrap();
         let ours = "    raft:\n        peers: []\n    limits:\n      reads_max: 5\n    rack: \"a\"\n";
         assert_eq!(text, format!("shop:\n    raft: 1\ncluster: # ours\n{ours}# end\nmore: 2\n"));
+        assert_eq!(set("cluster:\r  rack: a\r", None, "rack", "b").unwrap(), "cluster:\n  rack: b\n");
         assert_eq!(set("cluster:\n  raft: { learner: true }\n", Some("raft"), "peers", "[]"), None);
     }
 }
