@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Issuance {
     /// Name of the holder, such as `shop.client` or `alice.operator`. `node-ID` renews the files of the node of --config.
     name: Principal,
-    /// Time until the certificate expires, such as `12h`, `90d` or `1y`. Repeat the command before then to renew it.
+    /// Time until the certificate expires, such as `12h`, `90d` or `1y`, even if it replaces one that lasts longer. Repeat the command before then.
     #[arg(long, default_value = "90d", value_parser = values::certificate_ttl, value_name = "TIME")]
     ttl: u64,
     /// File to write or replace. The default is the name with the extension `.pem`.
@@ -37,6 +37,12 @@ pub struct Issuance {
     /// Addresses at which the holder reaches the nodes, separated by commas. The default is those of the replaced file, and those that --config knows.
     #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',')]
     addresses: Vec<PeerName>,
+}
+
+/// What is known of the certificate that a file had before.
+struct Replaced {
+    id: Option<CertificateId>,
+    expires: Option<u64>,
 }
 
 impl Issuance {
@@ -54,18 +60,25 @@ impl Issuance {
         if let Some(id) = credentials.sender().certificate {
             say(format!("certificate  {id}"));
         }
-        let until = credentials
-            .expires()
-            .and_then(|until| OffsetDateTime::from_unix_timestamp(until.try_into().ok()?).ok());
+        let until = date(credentials.expires());
         if let Some(until) = until.and_then(|until| until.format(&Rfc3339).ok()) {
             say(format!("expires      {until}"));
         }
-        if let Some(id) = previous {
+        if let Some(id) = previous.id {
             say(format!("replaces     {id}, which works until it expires or is revoked"));
         }
         say(format!("access       {}", describe_access(&cluster, &credentials).await));
         if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
+        }
+        if let (Some(new), Some(old)) = (until, date(previous.expires))
+            && new < old
+        {
+            let (new, old) = (new.date(), old.date());
+            eprintln!(
+                "note: the new certificate expires on {new}, earlier than the one that it replaces ({old}); {name} is locked out \
+                 then, unless you repeat this command before, or now with a longer --ttl"
+            );
         }
         if is_public(&path) {
             eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
@@ -98,7 +111,7 @@ impl Issuance {
         &self,
         cluster: &Cluster,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, Option<CertificateId>), Failure> {
+    ) -> Result<(PathBuf, Replaced), Failure> {
         let name = self.name;
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         // Reading a pipe would block.
@@ -113,6 +126,7 @@ impl Issuance {
                 path.display()
             )));
         }
+        let expires = earlier.as_ref().and_then(|file| file.credentials.expires());
         let mut addresses = self.addresses.clone();
         if addresses.is_empty() {
             addresses = earlier.map(|file| file.addresses).unwrap_or_default();
@@ -128,7 +142,7 @@ impl Issuance {
         let mut file = ClientFile::new(addresses, credentials.clone());
         file.lineage = cluster.lineage;
         file.write(&path)?;
-        Ok((path, previous.and_then(|holder| holder.certificate)))
+        Ok((path, Replaced { id: previous.and_then(|holder| holder.certificate), expires }))
     }
 
     /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
@@ -136,7 +150,7 @@ impl Issuance {
         &self,
         cluster: &Cluster,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, Option<CertificateId>), Failure> {
+    ) -> Result<(PathBuf, Replaced), Failure> {
         let node =
             cluster.node.as_ref().filter(|node| Caller::Node(node.settings.node_id) == self.name.role());
         let Some(node) = node.filter(|_| self.out.is_none() && self.addresses.is_empty()) else {
@@ -153,10 +167,15 @@ impl Issuance {
                 tls.ca.display()
             )));
         }
-        let previous = CertificateId::read(&tls.cert).ok().map(|(id, _)| id);
+        let id = CertificateId::read(&tls.cert).ok().map(|(id, _)| id);
+        let expires = Credentials::read(&tls.ca, &tls.cert, &tls.key).ok().and_then(|old| old.expires());
         credentials.write(&tls.cert, &tls.key)?;
-        Ok((tls.key.clone(), previous))
+        Ok((tls.key.clone(), Replaced { id, expires }))
     }
+}
+
+fn date(unix_seconds: Option<u64>) -> Option<OffsetDateTime> {
+    OffsetDateTime::from_unix_timestamp(unix_seconds?.try_into().ok()?).ok()
 }
 
 fn is_standard_output(path: &Path) -> bool {

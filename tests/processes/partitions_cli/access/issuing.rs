@@ -105,3 +105,12 @@ fn renewal_keeps_the_addresses_and_can_go_to_standard_output() {
     site.write("both.pem", &both);
     site.refuses("node", "access revoke --certificate both.pem", "several certificates");
 }
+
+#[test]
+fn renewal_says_when_it_shortens_the_life_of_a_certificate() {
+    let site = Site(Nodes::prepare(""));
+    site.0.configure(1, &[]);
+    let shortens = |line: &str| site.notes(line).contains("earlier than the one that it replaces");
+    assert!(shortens("access issue node-1 --authority ."));
+    assert!(!shortens("access issue node-1 --authority ."));
+}
