@@ -1,7 +1,7 @@
 //! The identity of a cluster in directories of `init`, `join` and `restore`: no second bootstrap, drills, and lost nodes.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc;
 
 use rivven_cluster::KeyValue;
@@ -9,14 +9,11 @@ use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::Observer;
 use rivven_cluster::node::{Input, Request};
 use rivven_cluster::time::Instant;
-use serde_json::Value;
 
 use crate::commands::succeeds;
-use crate::support::{Nodes, PATIENCE, PROGRAM, rivven, text};
-use crate::waiting::{retry, until, until_json};
-
-/// Directories `n1` to `n4`, each with its own port.
-struct Site(Nodes);
+use crate::site::{Site, token_in};
+use crate::support::{Nodes, PATIENCE, rivven, text};
+use crate::waiting::until;
 
 #[track_caller]
 fn fails(arguments: &[&str], words: &str) -> Option<i32> {
@@ -25,105 +22,10 @@ fn fails(arguments: &[&str], words: &str) -> Option<i32> {
     output.status.code()
 }
 
-fn token_in(printed: &str) -> String {
-    printed.split_whitespace().find(|word| word.starts_with("rivven1-")).unwrap().to_owned()
-}
-
 impl Site {
-    /// Runs `init` for node 1, and returns its token, too.
-    fn init() -> (Site, String) {
-        let site = Site(Nodes::prepare(""));
-        let (address, folder) = (site.address(1), site.path(1, ""));
-        let printed = succeeds(&["init", "--cluster", "prod", "--address", &address, "--folder", &folder]);
-        (site, token_in(&printed))
-    }
-
-    /// Runs nodes 1 to 3 as voters.
-    fn of_three() -> Site {
-        let (mut site, token) = Site::init();
-        site.run(1);
-        for node in [2, 3] {
-            site.join(node, &token);
-            site.spawn(node);
-        }
-        for node in [2, 3] {
-            site.command(node, &["status", "--ready"]);
-        }
-        site
-    }
-
-    fn path(&self, node: u64, name: &str) -> String {
-        self.0.path(&format!("n{node}/{name}"))
-    }
-
-    fn config(&self, node: u64) -> String {
-        self.path(node, "node.yaml")
-    }
-
-    fn address(&self, node: u64) -> String {
-        format!("127.0.0.1:{}", self.0.ports[&node])
-    }
-
-    fn spawn(&mut self, node: u64) {
-        let mut command = Command::new(PROGRAM);
-        let process = command.args(["run", "--config", &self.config(node)]).stdout(Stdio::null()).spawn();
-        self.0.processes.insert(node, process.unwrap());
-    }
-
-    fn run(&mut self, node: u64) -> Value {
-        self.spawn(node);
-        until_json(&["status", "--ready"], &self.config(node), |status| status["raft"]["leader"].is_u64())
-    }
-
-    fn join(&self, node: u64, token: &str) {
-        let (first, address, folder) = (self.address(1), self.address(node), self.path(node, ""));
-        succeeds(&["join", &first, "--token", token, "--address", &address, "--folder", &folder]);
-    }
-
-    fn command(&self, node: u64, arguments: &[&str]) -> String {
-        retry(|| {
-            let output = rivven(&[arguments, &["--config", &self.config(node)]].concat());
-            if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-        })
-    }
-
     /// Waits for a file that the first node writes beside its work, shortly after it has bootstrapped.
     fn wait_for(&self, name: &str) {
         until(name, || fs::read(self.path(1, name)).ok().filter(|content| !content.is_empty()));
-    }
-
-    /// Copies the directory of a stopped node, and gives the copy the ports of its new one.
-    fn copy(&self, from: u64, to: u64) {
-        assert!(
-            Command::new("cp")
-                .args(["-a", &self.path(from, ""), &self.path(to, "")])
-                .status()
-                .unwrap()
-                .success()
-        );
-        let mut file = fs::read_to_string(self.config(to)).unwrap();
-        for distance in [0, 1000] {
-            let [old, new] = [from, to].map(|node| (self.0.ports[&node] + distance).to_string());
-            file = file.replace(&old, &new);
-        }
-        fs::write(self.config(to), file).unwrap();
-    }
-
-    /// Restores a backup with the CA of node 1.
-    fn restore(&self, backup: &str, node: u64, address: &str, options: &[&str]) {
-        let (authority, folder) = (self.path(1, "authority"), self.path(node, ""));
-        let restore = [
-            "restore",
-            "--from",
-            backup,
-            "--authority",
-            &authority,
-            "--unsafe",
-            "--yes",
-            "--folder",
-            &folder,
-        ];
-        succeeds(&[&restore[..], &["--address", address], options].concat());
     }
 
     /// Waits until a node reports a node of another cluster with this ID.
@@ -153,7 +55,7 @@ fn first_node_founds_one_cluster_whatever_happens_to_its_data() {
     let unused = fs::read(&record).unwrap();
     site.run(1);
     site.wait_for("enrolled");
-    site.0.kill(1);
+    site.nodes.kill(1);
     fs::remove_dir_all(&data).unwrap();
     site.assert_founds_nothing();
 
@@ -190,7 +92,7 @@ fn directory_of_an_earlier_release_founds_once_and_its_files_stay_unchanged() {
     assert_eq!(checked.matches("lacks the comment").count(), 2, "{checked}");
     site.run(1);
     site.wait_for("enrolled");
-    site.0.kill(1);
+    site.nodes.kill(1);
     assert_eq!(files.map(|path| fs::read_to_string(path).unwrap()), earlier);
     fs::remove_dir_all(site.path(1, "data")).unwrap();
     site.assert_founds_nothing();
@@ -231,10 +133,10 @@ fn recovery_is_refused_while_a_majority_is_connected() {
     let (first, address, folder) = (site.address(1), site.address(2), site.path(2, ""));
     succeeds(&["join", &first, "--token", &token, "--address", &address, "--folder", &folder, "--learner"]);
     site.run(2);
-    site.0.kill(2);
+    site.nodes.kill(2);
     fails(&["recover", "--unsafe", "--yes", "--config", &site.config(2)], "connected to a majority");
 
-    site.0.kill(1);
+    site.nodes.kill(1);
     assert!(
         Command::new("cp").args(["-a", &site.path(1, ""), &site.path(3, "")]).status().unwrap().success()
     );
@@ -252,12 +154,12 @@ fn lost_node_stops_beside_the_survivor_and_its_host_joins_under_an_unused_id() {
     site.run(1);
     site.join(2, &token);
     site.run(2);
-    site.0.kill(1);
-    site.0.kill(2);
+    site.nodes.kill(1);
+    site.nodes.kill(2);
     site.command(1, &["recover", "--unsafe", "--yes"]);
     site.run(1);
     site.spawn(2);
-    assert_eq!(site.0.ends(2), Some(78));
+    assert_eq!(site.nodes.ends(2), Some(78));
     let run = ["run", "--config", &site.config(2)];
     assert_eq!(fails(&run, "resume"), Some(78));
     assert!(site.command(2, &["resume", "--unsafe", "--yes"]).contains("can start again"));
@@ -273,14 +175,14 @@ fn lost_node_stops_beside_the_survivor_and_its_host_joins_under_an_unused_id() {
 fn lost_majority_halts_beside_a_survivor_at_a_new_address() {
     let mut site = Site::of_three();
     for node in 1..=3 {
-        site.0.kill(node);
+        site.nodes.kill(node);
     }
     site.copy(1, 4);
     site.command(4, &["recover", "--unsafe", "--yes"]);
     site.run(4);
     site.spawn(2);
     site.spawn(3);
-    assert_eq!([site.0.ends(2), site.0.ends(3)], [Some(78); 2]);
+    assert_eq!([site.nodes.ends(2), site.nodes.ends(3)], [Some(78); 2]);
     site.command(4, &["kv", "put", "colour", "red"]);
 }
 
@@ -290,20 +192,20 @@ fn lost_majority_halts_beside_a_restore_in_place() {
     let backup = site.path(1, "backup");
     site.command(1, &["backup", "--out", &backup]);
     for node in 1..=3 {
-        site.0.kill(node);
+        site.nodes.kill(node);
     }
     site.restore(&backup, 4, &site.address(1), &[]);
     site.run(4);
     site.spawn(2);
     site.spawn(3);
-    assert_eq!([site.0.ends(2), site.0.ends(3)], [Some(78); 2]);
+    assert_eq!([site.nodes.ends(2), site.nodes.ends(3)], [Some(78); 2]);
 }
 
 #[test]
 fn recovered_copy_stops_no_member_once_it_has_run_beside_its_original() {
     let mut site = Site::of_three();
     for node in 1..=3 {
-        site.0.kill(node);
+        site.nodes.kill(node);
     }
     site.copy(1, 4);
     site.command(4, &["recover", "--unsafe", "--yes"]);
@@ -313,7 +215,7 @@ fn recovered_copy_stops_no_member_once_it_has_run_beside_its_original() {
     site.wait_for_alarm(2, 1);
     site.assert_keeps_serving(2);
     for node in 1..=3 {
-        site.0.kill(node);
+        site.nodes.kill(node);
     }
     site.spawn(2);
     site.spawn(3);
@@ -328,7 +230,7 @@ fn independent_copy_needs_its_own_address_and_stops_no_member_while_its_original
     until("the write", || {
         rivven(&["kv", "get", "size", "--config", &site.config(3)]).status.success().then_some(())
     });
-    site.0.kill(3);
+    site.nodes.kill(3);
     let recover = ["recover", "--unsafe", "--yes", "--independent"];
     fails(&[&recover[..], &["--config", &site.config(3)]].concat(), "belongs to a member");
     site.copy(3, 4);
@@ -352,7 +254,7 @@ fn drill_that_grows_onto_a_retired_host_neither_halts_production_nor_joins_it() 
         site.spawn(2);
         site.command(2, &["status", "--ready"]);
         site.command(2, &["member", "remove", "1", "--operator", &operator]);
-        site.0.ends(1);
+        site.nodes.ends(1);
 
         site.restore(&backup, 3, &site.address(3), options);
         site.run(3);

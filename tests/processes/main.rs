@@ -4,6 +4,8 @@
 #![cfg(all(feature = "cli", unix))]
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the tests use real files and time")]
 
+#[cfg(target_os = "linux")]
+mod alerts;
 mod command_line;
 mod commands;
 #[cfg(target_os = "linux")]
@@ -12,6 +14,8 @@ mod examples;
 mod failed_restore;
 mod founding;
 mod habits;
+#[cfg(target_os = "linux")]
+mod health;
 #[cfg(target_os = "linux")]
 mod hosts;
 mod http_service;
@@ -28,6 +32,7 @@ mod secrets;
 mod service;
 #[cfg(target_os = "linux")]
 mod signals;
+mod site;
 #[cfg(target_os = "linux")]
 mod supervision;
 #[path = "../support/processes.rs"]

@@ -73,7 +73,8 @@ impl Kubelet {
             self.ready(*ordinal);
         }
         let health = until("a healthy cluster", || self.pod(0).exec("health").ok());
-        assert_eq!(health.matches("voter").count() + 1, self.pods.len(), "{health}");
+        assert!(health.contains(&format!(", {} voters", self.pods.len())), "{health}");
+        assert!(health.lines().all(|line| line.chars().count() <= 100), "long names are cut: {health}");
         assert_eq!(self.pod(2).exec("kv get colour").expect("it has the state").trim(), "blue");
     }
 

@@ -35,6 +35,9 @@ fn cluster_grows_to_nine_nodes_loses_one_and_restarts_without_a_failed_write() {
     succeeded(&nodes.operate(&["plan", "start"], 1));
     settle(&load, "the rebalance", |metadata| (1..=9).all(|node| matches!(held(metadata, node), 21 | 22)));
 
+    let view = crate::support::text(&nodes.operate(&["health"], 1).stdout);
+    assert!(view.contains("\n   9  ") && view.lines().all(|line| line.chars().count() <= 100), "{view}");
+
     succeeded(&nodes.operate(&["node", "drain", "2"], 1));
     settle(&load, "the drain", |metadata| held(metadata, 2) == 0);
     until("the removal", || nodes.operate(&["member", "remove", "2"], 1).status.success().then_some(()));
