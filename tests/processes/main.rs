@@ -20,6 +20,8 @@ mod health;
 mod hosts;
 mod http_service;
 mod kv_cli;
+#[cfg(target_os = "linux")]
+mod kv_options;
 mod lineage;
 mod lock_holders;
 mod members_cli;

@@ -43,6 +43,7 @@ mod nodes;
 mod offline;
 mod output;
 mod plan;
+mod plural;
 mod policy;
 mod record;
 mod records;

@@ -253,7 +253,11 @@ impl Coding {
                 keys: page.entries.iter().map(|entry| self.key(entry)).collect(),
                 next: page.next.as_ref().map(|next| self.encode(next)),
             },
-            other => return Err(Failure(format!("unexpected answer from the cluster: {other:?}"))),
+            _ => {
+                return Err(Failure(
+                    "the transaction was applied, but this release cannot show its result".to_owned(),
+                ));
+            }
         })
     }
 

@@ -1,0 +1,136 @@
+//! `kv get` and `kv list`: read keys, now or at an earlier log index.
+
+use std::ffi::OsStr;
+use std::process::ExitCode;
+
+use rivven_cluster::history::Compacted;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{Entry, Page, Range, Refusal, SCANNED_MAX, Scan};
+use rivven_cluster::quic::{Client, ClientError};
+
+use super::json::Listing;
+use super::{ABSENT, Format, bytes, line, print_bytes};
+use crate::output::{Failure, print_json};
+
+pub(super) async fn get(
+    client: &Client,
+    key: &OsStr,
+    at: Option<LogIndex>,
+    raw: bool,
+    format: &Format,
+) -> Result<ExitCode, Failure> {
+    let page = Pages::open(client, Range::key(bytes(key)), at).await?.next().await.map_err(explain)?;
+    let Some(found) = page.as_ref().and_then(|page| page.entries.first()) else {
+        match at {
+            Some(at) => eprintln!("error: key {key:?} did not exist at index {at}"),
+            None => eprintln!("error: key {key:?} does not exist"),
+        }
+        return Ok(ExitCode::from(ABSENT));
+    };
+    let value = &found.1.value[..];
+    match format.coding() {
+        Some(coding) => {
+            // The history has no versions, and nodes of earlier releases do not count them.
+            let version = if at.is_none() { client.version(bytes(key)).await.ok() } else { None };
+            print_json(&coding.key(found).with_version(version))?;
+        }
+        None if raw => _ = print_bytes(value),
+        None => _ = print_bytes(&line(&[value])),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints keys, and returns how many it has read.
+pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
+    let Some(coding) = format.coding() else {
+        let mut count = 0;
+        while let Some(page) = pages.next().await.map_err(explain)? {
+            count += page.entries.len();
+            let mut lines = Vec::new();
+            for (key, Entry { value, .. }) in &page.entries {
+                let fields = [&key[..], &value[..]];
+                lines.extend(line(if keys_only { &fields[..1] } else { &fields[..] }));
+            }
+            if !print_bytes(&lines) {
+                break;
+            }
+        }
+        return Ok(count);
+    };
+    let mut listing = Listing { at: None, keys: Vec::new() };
+    while let Some(page) = pages.next().await.map_err(explain)? {
+        listing.at.get_or_insert(page.at);
+        let key = |entry| if keys_only { coding.key_only(entry) } else { coding.key(entry) };
+        listing.keys.extend(page.entries.iter().map(key));
+    }
+    print_json(&listing)?;
+    Ok(listing.keys.len())
+}
+
+/// Reads a range page by page. All pages come from one log index.
+pub(super) struct Pages<'a> {
+    client: &'a Client,
+    next: Option<Scan>,
+    /// Whether the user has chosen the index. Otherwise the pages continue at a later one if it is compacted.
+    is_pinned: bool,
+    /// Number of keys that may still be read.
+    left: usize,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn current(client: &'a Client, range: Range) -> Pages<'a> {
+        Pages { client, next: Some(Scan::of(range)), is_pinned: false, left: usize::MAX }
+    }
+
+    /// Reads at a log index, or else the current keys.
+    pub(super) async fn open(
+        client: &'a Client,
+        range: Range,
+        at: Option<LogIndex>,
+    ) -> Result<Pages<'a>, Failure> {
+        if at.is_some() {
+            // A scan returns the current keys for an index in the future, and for any index before the store has a history.
+            // Opening a watch rejects the former, and starts the history.
+            drop(client.watch(range.clone(), at).await.map_err(explain)?);
+        }
+        let first = Scan { at, ..Scan::of(range) };
+        Ok(Pages { client, next: Some(first), is_pinned: at.is_some(), left: usize::MAX })
+    }
+
+    pub(super) fn limited_to(self, keys: usize) -> Pages<'a> {
+        Pages { left: keys, ..self }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
+        let Some(scan) = self.next.take() else { return Ok(None) };
+        let scan = Scan { limit: self.left.min(SCANNED_MAX), ..scan };
+        let page = match self.client.scan(scan.clone()).await {
+            Err(ClientError::Refused(Refusal::Compacted(_))) if !self.is_pinned => {
+                eprintln!(
+                    "the keys change too fast for a consistent listing; the remaining keys are read at a later index"
+                );
+                self.client.scan(Scan { at: None, ..scan.clone() }).await?
+            }
+            page => page?,
+        };
+        self.left = self.left.saturating_sub(page.entries.len());
+        if let Some(next) = page.next.clone()
+            && self.left > 0
+        {
+            self.next = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next)) });
+        }
+        Ok(Some(page))
+    }
+}
+
+/// Words the failure of a read at an index. The message of the library speaks of watches.
+fn explain(error: ClientError) -> Failure {
+    let ClientError::Refused(Refusal::Compacted(Compacted { after, kept })) = error else {
+        return error.into();
+    };
+    if after > kept {
+        Failure(format!("cannot read at index {after}: the cluster's log ends at index {kept}"))
+    } else {
+        Failure(format!("cannot read at index {after}: the history of the keys begins at index {kept}"))
+    }
+}

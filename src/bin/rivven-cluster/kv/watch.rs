@@ -1,0 +1,112 @@
+//! `kv watch`: prints the changes to keys.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::history::Change;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{Entry, Range, Refusal, Scan};
+use rivven_cluster::quic::{Client, ClientError, Watch};
+use tokio::time::sleep;
+
+use super::read::Pages;
+use super::{Format, line, print_bytes};
+use crate::output::Failure;
+
+/// Pause before the watch tries again after a failure.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Prints changes until the reader closes the pipe. Retries while the cluster is unavailable.
+///
+/// If the watch falls behind compaction, this prints the current keys as puts, and a delete for each printed key that
+/// is gone. The reader's view then converges again.
+pub(super) async fn watch(
+    client: &Client,
+    range: Range,
+    after: Option<LogIndex>,
+    format: &Format,
+) -> Result<(), Failure> {
+    // A watch that was never permitted fails here. One that loses its access waits for it.
+    client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
+    let mut watch = client.watch(range.clone(), after).await?;
+    let (mut reported, mut is_behind, mut printed) = (None, false, BTreeSet::new());
+    loop {
+        let next = if is_behind {
+            read_again(client, &range, &printed).await.map(|(changes, later)| {
+                watch = later;
+                changes
+            })
+        } else {
+            watch.next().await.map(|changes| changes.changes)
+        };
+        let changes = match next {
+            Ok(changes) => changes,
+            Err(ClientError::Refused(Refusal::Compacted(_))) => {
+                if !core::mem::replace(&mut is_behind, true) {
+                    eprintln!(
+                        "some changes are missing because the history was compacted; printing the current value of every key"
+                    );
+                }
+                continue;
+            }
+            Err(error) if matches!(error, ClientError::Unavailable(_)) || error.denial().is_some() => {
+                if reported.replace(error.denial()) != Some(error.denial()) {
+                    eprintln!("cannot watch, retrying: {error}");
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        reported = None;
+        is_behind = false;
+        let mut lines = Vec::new();
+        for change in &changes {
+            if change.after.is_some() {
+                printed.insert(change.key.clone());
+            } else {
+                printed.remove(&change.key);
+            }
+            match format.coding() {
+                Some(coding) => {
+                    serde_json::to_writer(&mut lines, &coding.changed(change))?;
+                    lines.push(b'\n');
+                }
+                None => lines.extend(describe(change)),
+            }
+        }
+        if !lines.is_empty() && !print_bytes(&lines) {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns the current keys of a range as changes, with a deletion for each of the other keys. Also returns a watch for the
+/// changes after that.
+async fn read_again(
+    client: &Client,
+    range: &Range,
+    printed: &BTreeSet<Bytes>,
+) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
+    let mut pages = Pages::current(client, range.clone());
+    let (mut changes, mut at) = (Vec::new(), LogIndex::default());
+    let mut gone = printed.clone();
+    while let Some(page) = pages.next().await? {
+        at = page.at;
+        for (key, entry) in page.entries {
+            gone.remove(&key);
+            changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
+        }
+    }
+    changes.extend(gone.into_iter().map(|key| Change { at, key, before: None, after: None }));
+    Ok((changes, client.watch(range.clone(), Some(at)).await?))
+}
+
+fn describe(change: &Change<Entry>) -> Vec<u8> {
+    let (at, key) = (change.at.to_string(), &change.key[..]);
+    match &change.after {
+        Some(entry) => line(&[at.as_bytes(), &b"put"[..], key, &entry.value[..]]),
+        None => line(&[at.as_bytes(), &b"delete"[..], key]),
+    }
+}
