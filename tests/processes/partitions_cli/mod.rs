@@ -6,6 +6,8 @@ use serde_json::Value;
 
 mod access;
 mod backups;
+#[cfg(target_os = "linux")]
+mod habits;
 mod lines;
 mod lost_nodes;
 #[cfg(target_os = "linux")]
@@ -82,12 +84,13 @@ fn partitions_fail_over_after_kills_and_rebalance_on_join_and_drain() {
 
     // A topic of 64 partitions, whose leaders are spread evenly.
     let created = nodes.shown(&["topic", "create", "orders", "--partitions", "64"], 2);
-    assert!(created.contains("topic orders exists"), "{created}");
+    assert!(created.contains("topic orders is created"), "{created}");
     let topic = nodes.until(&["topic", "describe", "orders"], 3, |topic| looks(topic).1 == 192);
     let (leads, _) = looks(&topic);
     assert!(leads[..3].iter().all(|leads| (21..=22).contains(leads)), "{leads:?}");
     // Creating the same topic again succeeds. A different one is rejected, and so is a client without permission.
-    nodes.shown(&["topic", "create", "orders", "--partitions", "64"], 1);
+    let again = nodes.shown(&["topic", "create", "orders", "--partitions", "64"], 1);
+    assert!(again.contains("topic orders exists"), "{again}");
     let other = rivven(&["topic", "create", "orders", "--partitions", "7", "--config", &nodes.config(1)]);
     assert!(text(&other.stderr).contains("partitions: 64 instead of 7"), "{}", text(&other.stderr));
     nodes.assert_needs_operator(&["node", "drain", "1"], 1);

@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::start_at;
+use super::stall::Needed;
+use super::start::Start;
 use crate::access::Access;
 use crate::output::{Failure, print_json};
 
@@ -46,9 +47,9 @@ enum Action {
     Reset {
         #[command(flatten)]
         named: GroupSelector,
-        /// New position: `earliest`, `latest` or an offset.
-        #[arg(long, value_parser = start_at)]
-        to: StartAt,
+        /// New position: `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`.
+        #[arg(long, value_name = "POSITION", value_parser = Start::parse)]
+        to: Start,
         /// Reset only this partition [default: all].
         #[arg(long)]
         partition: Option<u32>,
@@ -70,6 +71,10 @@ struct GroupSelector {
 impl GroupSelector {
     fn positions(&self, partitions: &Arc<PartitionManager>) -> GroupPositions {
         GroupPositions::new(partitions.clone(), &self.group, &self.topic)
+    }
+
+    fn needs<'a>(&'a self, partitions: &'a Arc<PartitionManager>, only: Option<u32>) -> Needed<'a> {
+        Needed { partitions, topic: &self.topic, only }
     }
 
     fn unknown(&self) -> Failure {
@@ -97,7 +102,12 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
     let done = match &options.action {
         Action::List { json, .. } => list(&GroupPositions::list(&client).await?, *json),
         Action::Describe { named, json } => describe(&partitions, named, *json).await,
-        Action::Reset { named, to, partition } => reset(&partitions, named, *to, *partition).await,
+        Action::Reset { named, to, partition } => {
+            named
+                .needs(&partitions, *partition)
+                .while_reading(reset(&partitions, named, *to, *partition))
+                .await
+        }
         Action::Delete(named) => delete(&named.positions(&partitions), named).await,
     };
     client.close();
@@ -160,7 +170,8 @@ async fn describe(
     named: &GroupSelector,
     json: bool,
 ) -> Result<(), Failure> {
-    let (members, rows) = rows(partitions, &named.group, &named.topic).await?;
+    let (members, rows) =
+        named.needs(partitions, None).while_reading(rows(partitions, &named.group, &named.topic)).await?;
     if rows.is_empty() {
         return Err(named.unknown());
     }
@@ -183,13 +194,13 @@ async fn describe(
 async fn reset(
     partitions: &Arc<PartitionManager>,
     named: &GroupSelector,
-    to: StartAt,
+    to: Start,
     only: Option<u32>,
 ) -> Result<(), Failure> {
     let (positions, count) = (named.positions(partitions), partitions.partitions(&named.topic)?);
     let mut found = Vec::new();
     for number in only.map_or_else(|| (0..count).collect(), |only| vec![only]) {
-        let position = positions.find(number, to).await;
+        let position = to.position(partitions, &named.topic, number).await;
         found.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
         );

@@ -7,6 +7,8 @@ mod consume;
 mod group;
 mod produce;
 mod salvage;
+pub mod stall;
+mod start;
 
 use std::io::{self, Write as _};
 
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use rivven_cluster::id::Offset;
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::quic::{Consumed, StartAt};
+use rivven_cluster::quic::Consumed;
 use rivven_cluster::time::WallSeconds;
 use serde::{Deserialize, Serialize};
 
@@ -118,15 +120,4 @@ fn add_line(lines: &mut Vec<u8>, partition: u32, consumed: &Consumed, form: Form
     }
     lines.push(b'\n');
     Ok(())
-}
-
-fn start_at(text: &str) -> Result<StartAt, String> {
-    match text {
-        "earliest" | "beginning" => Ok(StartAt::Earliest),
-        "latest" | "end" => Ok(StartAt::Latest),
-        offset => offset
-            .parse()
-            .map(|offset| StartAt::Offset(Offset::new(offset)))
-            .map_err(|_| format!("{offset:?} is not a position: use `earliest`, `latest` or an offset")),
-    }
 }

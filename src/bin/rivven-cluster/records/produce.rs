@@ -13,14 +13,16 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::stall::{NOTICE_AFTER, Needed};
 use super::{Exact, Opaque};
 use crate::access::Access;
 use crate::output::Failure;
+use crate::plural::{counted, counted_are};
 
 /// Maximum number of lines that are sent but not acknowledged.
 const UNDER_WAY_MAX: usize = 10_000;
-/// Time without an acknowledged line after which a message says that lines are waiting.
-const QUIET: Duration = Duration::from_secs(5);
+/// Longest time for which a producer retries a batch that may have been written.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Acknowledgement after which a line counts as written.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -36,7 +38,7 @@ enum AckLevel {
 /// Write each line of standard input to a topic as a record.
 ///
 /// Exits when the input has ended and all lines are written. A line that fails is reported immediately with its number,
-/// and the exit code is then 1.
+/// and the exit code is then 1. --timeout applies to each line; by default, a line waits without a limit.
 #[derive(clap::Args)]
 pub struct ProduceOptions {
     #[command(flatten)]
@@ -57,7 +59,7 @@ pub struct ProduceOptions {
     /// Acknowledgment after which a record counts as written.
     #[arg(long, value_enum, default_value = "all")]
     acks: AckLevel,
-    /// Timeout for each line, in seconds, at most 60 [default: no limit].
+    /// Like --timeout, but only for each line, and at most 60 seconds.
     #[arg(long, value_parser = crate::values::seconds::<u64, 1, 60>)]
     timeout_s: Option<u64>,
 }
@@ -91,8 +93,11 @@ impl ProduceOptions {
             AckLevel::All => Acks::All,
         };
         let default = ProducerSettings { acks, ..ProducerSettings::default() };
-        match self.timeout_s {
-            Some(seconds) => ProducerSettings { timeout: Duration::from_secs(seconds), ..default },
+        match self.timeout_s.map(Duration::from_secs).or(self.access.timeout) {
+            Some(total) => {
+                let timeout = total.min(TIMEOUT_MAX);
+                ProducerSettings { timeout, patience: total - timeout, ..default }
+            }
             None => ProducerSettings { patience: Duration::MAX, ..default },
         }
     }
@@ -119,10 +124,13 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
         partitions.partition_for(&options.topic, RouteBy::Partition(number))?;
     }
     let count = partitions.partitions(&options.topic)?;
-    let producer = Arc::new(Producer::new(partitions, &options.topic, options.settings()));
+    let producer = Arc::new(Producer::new(partitions.clone(), &options.topic, options.settings()));
+    let needed = Needed { partitions: &partitions, topic: &options.topic, only: options.partition };
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
-    let (mut tally, mut number, mut ended) = (Tally::new(), 0_u64, None);
+    let (mut tally, mut number, mut ended) = (Tally::default(), 0_u64, None);
+    // `None` after the notice, until all lines that were waiting have a result.
+    let mut notice_at = None;
     let mut has_key = options.key_separator.is_none();
     loop {
         tokio::select! {
@@ -130,6 +138,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             Some(sent) = sends.join_next() => {
                 let (number, result) = sent?;
                 tally.note(number, result.map_err(|failure| failure.to_string()));
+                notice_at = notice_at.and(Some(Instant::now() + NOTICE_AFTER));
             }
             line = lines.next(), if ended.is_none() && sends.len() < UNDER_WAY_MAX => {
                 let line = match line {
@@ -145,28 +154,38 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                     Ok((partition, record, opaque)) => {
                         has_key |= record.key.is_some();
                         if sends.is_empty() {
-                            tally.quiet_until = Instant::now() + QUIET;
+                            notice_at = Some(Instant::now() + NOTICE_AFTER);
                         }
                         let producer = producer.clone();
                         sends.spawn(async move { (number, send(&producer, partition, record, opaque).await) });
                     }
                 }
             }
-            () = sleep_until(tally.quiet_until), if !sends.is_empty() => tally.say_that_lines_wait(sends.len()),
+            () = sleep_until(notice_at.unwrap_or_else(Instant::now)), if notice_at.is_some() && !sends.is_empty() => {
+                notice_at = None;
+                eprintln!("waiting for {}", needed.awaited_by_write());
+            }
             else => break,
         }
     }
     if let (Some(separator), false) = (&options.key_separator, has_key || number == 0) {
         eprintln!("no line contains the separator {separator:?}, so no record has a key");
     }
-    println!("{} records are written, to {} partitions", tally.written, tally.used.len());
+    println!(
+        "{} written, to {}",
+        counted_are(tally.written, "record"),
+        counted(tally.used.len(), "partition")
+    );
     client.close();
     if let Some(Err(error)) = ended {
         return Err(Failure(format!("cannot read the input after line {number}: {error}")));
     }
     match tally.failed {
         0 => Ok(()),
-        failed => Err(Failure(format!("{failed} of {number} lines failed, or may not have been written"))),
+        failed => Err(Failure(format!(
+            "{failed} of {} failed, or may not have been written",
+            counted(number, "line")
+        ))),
     }
 }
 
@@ -186,20 +205,15 @@ async fn send(
 }
 
 /// Results of the lines so far.
+#[derive(Default)]
 struct Tally {
     written: u64,
     failed: u64,
     used: BTreeSet<u32>,
-    quiet_until: Instant,
 }
 
 impl Tally {
-    fn new() -> Tally {
-        Tally { written: 0, failed: 0, used: BTreeSet::new(), quiet_until: Instant::now() + QUIET }
-    }
-
     fn note(&mut self, number: u64, result: Result<Written, String>) {
-        self.quiet_until = Instant::now() + QUIET;
         match result {
             Ok(written) => {
                 self.written += 1;
@@ -210,11 +224,6 @@ impl Tally {
                 eprintln!("line {number}: {problem}");
             }
         }
-    }
-
-    fn say_that_lines_wait(&mut self, count: usize) {
-        self.quiet_until = Instant::now() + QUIET * 6;
-        eprintln!("{count} lines are waiting: the cluster is not acknowledging writes");
     }
 }
 

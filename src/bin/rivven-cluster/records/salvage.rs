@@ -11,6 +11,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use super::print_exactly;
 use crate::offline::DataDirOptions;
 use crate::output::Failure;
+use crate::plural::counted_are;
 
 /// Approximate number of bytes of records per read.
 const READ_BYTES: usize = 1024 * 1024;
@@ -95,7 +96,7 @@ fn describe(log: &Log<()>) -> String {
         left += end.value().saturating_sub(first.max(at).value());
         at = end;
     }
-    format!("{left} records are left{gaps}")
+    format!("{} left{gaps}", counted_are(left, "record"))
 }
 
 fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {

@@ -9,6 +9,7 @@ use rivven_cluster::quic::{Client, Ordered};
 use crate::access::{Access, id, ids};
 use crate::confirm::is_confirmed;
 use crate::output::Failure;
+use crate::plural::counted;
 
 /// Options that select the partitions and their new leader.
 #[derive(clap::Args)]
@@ -81,7 +82,7 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<Choice>, Failure
                 println!("  LOST: records that {} may have and the new leader lacks", ids(others))
             }
             (eligible, _) => println!(
-                "  LOST: records that {} have and the new leader lacks: start one of them instead, if you can",
+                "  LOST: records that the new leader lacks: start a node that has them instead, if you can ({})",
                 ids(eligible)
             ),
         }
@@ -114,7 +115,9 @@ async fn order(client: &Client, choices: &[Choice]) -> Result<(), Failure> {
             Err(Refusal::IsEligible(found)) => {
                 println!("partition {}: node {found} leads, and no record was lost", partition.number);
             }
-            Ok(other) => return Err(Failure(format!("unexpected answer from the cluster: {other:?}"))),
+            Ok(_) => {
+                return Err(Failure("unexpected answer from the cluster: see `topic describe`".to_owned()));
+            }
             Err(refusal) => {
                 failed += 1;
                 println!("partition {}: {refusal}", partition.number);
@@ -122,7 +125,10 @@ async fn order(client: &Client, choices: &[Choice]) -> Result<(), Failure> {
         }
     }
     if failed > 0 {
-        return Err(Failure(format!("{failed} of {} partitions have no leader", choices.len())));
+        return Err(Failure(format!(
+            "the election failed for {failed} of {}",
+            counted(choices.len(), "partition")
+        )));
     }
     Ok(())
 }

@@ -1,25 +1,24 @@
 //! `topic`: creates, configures, lists, describes, extends, trims and deletes topics, and elects leaders.
 
 mod elect;
+mod extent;
+mod show;
 mod trim;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_cluster::id::{NodeId, Offset, TopicId};
-use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, Recovery, Topic, TopicSpec};
+use rivven_cluster::partition::metadata::{Recovery, TopicSpec};
 use rivven_cluster::partition::planning::AssignError;
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::quic::{
-    Consumer, NewTopic, Offsets, PartitionError, PartitionManager, StartAt, TopicChanges,
-};
-use rivven_cluster::sorted_map::SortedMap;
-use serde::Serialize;
-use tokio::task::JoinSet;
+use rivven_cluster::quic::{NewTopic, PartitionError, PartitionManager, TopicChanges};
 use tokio::time::timeout;
 
-use crate::access::{Access, ids};
-use crate::output::{Failure, print_json};
+use crate::access::Access;
+use crate::confirm::Confirmation;
+use crate::output::Failure;
+use crate::plural::counted;
+use crate::records::stall::with_notice;
 
 /// Create, configure, list, describe, extend, trim and delete topics.
 #[derive(clap::Args)]
@@ -31,6 +30,8 @@ pub struct Options {
 #[derive(clap::Subcommand)]
 enum Action {
     /// Create a topic on the active nodes. Succeeds if an identical topic exists.
+    ///
+    /// If too few nodes are active, the command waits for them: 10 s, or as long as --timeout says.
     Create {
         #[command(flatten)]
         access: Access,
@@ -84,8 +85,8 @@ enum Action {
     Describe {
         #[command(flatten)]
         access: Access,
-        /// Name of the topic.
-        name: String,
+        /// Name of the topic [default: all topics, which JSON has as an array].
+        name: Option<String>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -113,12 +114,14 @@ enum Action {
         #[arg(long, value_name = "OFFSET")]
         before: u64,
     },
-    /// Delete a topic.
+    /// Delete a topic with its records. On a terminal, the command asks first.
     Delete {
         #[command(flatten)]
         access: Access,
         /// Name of the topic.
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Force an unclean leader election. Needs an operator certificate.
     ///
@@ -139,6 +142,10 @@ struct RetentionOptions {
 }
 
 impl RetentionOptions {
+    fn is_given(&self) -> bool {
+        self.keep_bytes.is_some() || self.keep_seconds.is_some()
+    }
+
     /// Warns of a limit of 0, which elsewhere disables a feature, and of a size that has lost its unit.
     fn note_slips(&self) {
         if self.keep_bytes == Some(0) || self.keep_seconds == Some(0) {
@@ -146,69 +153,58 @@ impl RetentionOptions {
                 "note: a retention of 0 deletes all records after 90 s; `topic configure --keep-all` keeps them"
             );
         } else if let Some(bytes @ ..=1024) = self.keep_bytes {
-            eprintln!("note: each partition keeps only {bytes} bytes; write `{bytes}MiB` if you mean that");
+            eprintln!(
+                "note: each partition keeps only {}; write `{bytes}MiB` if you mean that",
+                counted(bytes, "byte")
+            );
         }
     }
 }
 
-/// Output of `describe --json`.
-#[derive(Serialize)]
-struct Description<'a> {
-    id: TopicId,
-    fenced: Vec<NodeId>,
-    #[serde(flatten)]
-    topic: &'a Topic,
-    /// Offsets of each partition whose leader answers.
-    offsets: Vec<Option<Extent>>,
-}
-
-/// Offsets of a partition.
-#[derive(Clone, Serialize)]
-struct Extent {
-    start: Offset,
-    high_watermark: Offset,
-    end: Offset,
-    /// Number of records that each follower lacks, as far as the leader knows.
-    lag: SortedMap<NodeId, u64>,
-}
-
-/// Maximum time to wait for the offsets of a partition.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Maximum time that the creation of a topic waits for enough active nodes.
+/// Default time that the creation of a topic waits for enough active nodes.
 pub const NODES_COME_WITHIN: Duration = Duration::from_secs(10);
 
-/// Asks the leaders of all partitions for their offsets, in parallel.
-async fn offsets(
-    manager: Arc<PartitionManager>,
-    name: &str,
-) -> Result<(Arc<PartitionManager>, Vec<Option<Extent>>), Failure> {
-    let count = manager.partitions(name)?;
-    let mut asked = JoinSet::new();
-    for number in 0..count {
-        let mut consumer = Consumer::new(manager.clone(), name, number, StartAt::Earliest);
-        asked.spawn(async move { (number, timeout(PATIENCE, consumer.offsets()).await) });
-    }
-    let mut all = vec![None; usize::try_from(count)?];
-    while let Some(answered) = asked.join_next().await {
-        let (number, answer) = answered?;
-        let Ok(Ok(Offsets { start, high_watermark, end, followers })) = answer else { continue };
-        let behind = |(node, has): (NodeId, Offset)| (node, end.value().saturating_sub(has.value()));
-        let lag = followers.into_iter().map(behind).collect();
-        all[usize::try_from(number)?] = Some(Extent { start, high_watermark, end, lag });
-    }
-    Ok((manager, all))
+async fn create(manager: &PartitionManager, new: NewTopic, patience: Duration) -> Result<(), Failure> {
+    let name = new.name.clone();
+    let before = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
+    let id = match manager.create_topic(new.clone()).await {
+        // Nodes that have just been started are active in a moment.
+        Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes })) => {
+            let awaited =
+                || format!("{}, one for each replica; available: {nodes}", counted(replicas, "active node"));
+            let _ = with_notice(timeout(patience, manager.wait_for_nodes(replicas.into())), awaited).await;
+            manager.create_topic(new).await?
+        }
+        done => done?,
+    };
+    let state = if before == Some(id) { "exists" } else { "is created" };
+    println!("topic {name} {state}, with the id {id}");
+    Ok(())
 }
 
-async fn create(manager: &PartitionManager, new: NewTopic) -> Result<TopicId, PartitionError> {
-    match manager.create_topic(new.clone()).await {
-        // Nodes that have just been started are active in a moment.
-        Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, .. }))
-            if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(replicas.into())).await.is_ok() =>
-        {
-            manager.create_topic(new).await
-        }
-        done => done,
+async fn delete(
+    manager: Arc<PartitionManager>,
+    name: &str,
+    confirmation: &Confirmation,
+) -> Result<(), Failure> {
+    if confirmation.is_needed() {
+        let extents = extent::extents(manager.clone(), name.to_owned()).await?;
+        let records: u64 = extents.iter().flatten().map(extent::Extent::records).sum();
+        let records = match extents.iter().filter(|extent| extent.is_none()).count() {
+            0 => counted(records, "record"),
+            silent => format!(
+                "at least {} (no answer from {})",
+                counted(records, "record"),
+                counted(silent, "partition")
+            ),
+        };
+        let partitions = counted(extents.len(), "partition");
+        confirmation
+            .ask(&format!("This permanently deletes topic {name}, with {partitions} and {records}."))?;
     }
+    manager.delete_topic(name).await?;
+    println!("topic {name} is deleted");
+    Ok(())
 }
 
 /// Changes the settings of a topic in an order that never puts its minimum ISR size above its replication factor.
@@ -252,8 +248,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 retention: Retention { bytes: keep.keep_bytes, seconds: keep.keep_seconds },
                 ..NewTopic::new(name, *partitions)
             };
-            let id = create(&manager, new).await?;
-            println!("topic {name} exists, with the id {id}");
+            create(&manager, new, access.timeout.unwrap_or(NODES_COME_WITHIN)).await?;
             client.close();
         }
         Action::Configure { access, name, replicas, min_in_sync, keep, keep_all } => {
@@ -273,134 +268,40 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 },
                 ..before.clone()
             };
-            configure(&manager, &before, &after).await?;
+            if replicas.is_some() || min_in_sync.is_some() || keep.is_given() || *keep_all {
+                configure(&manager, &before, &after).await?;
+            } else {
+                println!(
+                    "topic {name} is unchanged, because no setting was given: see `topic configure --help`"
+                );
+            }
             client.close();
         }
         Action::List { access, json } => {
             let (client, manager) = access.partitions().await?;
-            manager.with_metadata(|metadata| list(metadata, *json))?;
+            manager.with_metadata(|metadata| show::list(metadata, *json))?;
             client.close();
         }
         Action::Describe { access, name, json } => {
             let (client, manager) = access.partitions().await?;
-            let (manager, offsets) = offsets(Arc::new(manager), name).await?;
-            manager.with_metadata(|metadata| describe(metadata, name, &offsets, *json))?;
+            show::describe(&Arc::new(manager), name.as_deref(), *json).await?;
             client.close();
         }
         Action::Extend { access, name, by } => {
             let (client, manager) = access.partitions().await?;
             manager.add_partitions(name, *by).await?;
-            println!("topic {name} has {by} more partitions");
+            println!("topic {name} has {}", counted(*by, "more partition"));
             client.close();
         }
         Action::Trim { access, name, partition, before } => {
             trim::trim(access, name, *partition, *before).await?
         }
-        Action::Delete { access, name } => {
+        Action::Delete { access, name, confirmation } => {
             let (client, manager) = access.partitions().await?;
-            manager.delete_topic(name).await?;
-            println!("topic {name} is deleted");
+            delete(Arc::new(manager), name, confirmation).await?;
             client.close();
         }
         Action::Elect(options) => elect::elect(options).await?,
     }
     Ok(())
-}
-
-fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
-    if json {
-        let topics: Vec<Description> =
-            metadata.topics().map(|(id, topic)| describe_as(metadata, id, topic, &[])).collect();
-        print_json(&topics)?;
-        return Ok(());
-    }
-    println!(
-        "{:<32} {:>10} {:>9} {:>11} {:>10}",
-        "topic", "partitions", "replicas", "min in sync", "leaderless"
-    );
-    for (_, topic) in metadata.topics() {
-        let leaderless = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
-        let spec = &topic.spec;
-        println!(
-            "{:<32} {:>10} {:>9} {:>11} {leaderless:>10}",
-            spec.name,
-            topic.partitions.len(),
-            spec.replicas,
-            spec.min_in_sync
-        );
-    }
-    Ok(())
-}
-
-fn describe_as<'a>(
-    metadata: &Metadata,
-    id: TopicId,
-    topic: &'a Topic,
-    offsets: &[Option<Extent>],
-) -> Description<'a> {
-    let fenced = metadata.nodes().filter(|(_, record)| record.state == NodeState::Fenced);
-    Description { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
-}
-
-fn describe(metadata: &Metadata, name: &str, offsets: &[Option<Extent>], json: bool) -> Result<(), Failure> {
-    let (id, topic) =
-        metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
-    if json {
-        print_json(&describe_as(metadata, id, topic, offsets))?;
-        return Ok(());
-    }
-    let spec = &topic.spec;
-    println!(
-        "topic {name}, id {id}: {} partitions of {} replicas, of which {} must be in sync",
-        topic.partitions.len(),
-        spec.replicas,
-        spec.min_in_sync
-    );
-    println!("kept: {}", spec.retention);
-    for (node, record) in metadata.nodes().filter(|(_, record)| record.state != NodeState::Active) {
-        let what = match record.state {
-            NodeState::Fenced => format!("fenced: {}", record.reason),
-            NodeState::ShuttingDown | NodeState::Active => "shutting down".to_owned(),
-        };
-        println!("node {node} at {} is {what}", record.address);
-    }
-    println!(
-        "{:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  leader",
-        "partition", "leader", "replicas", "in sync", "epoch", "start", "committed", "lag"
-    );
-    for (number, partition) in topic.partitions.iter().enumerate() {
-        let extent = offsets.get(number).and_then(Option::as_ref);
-        let shown = |of: fn(&Extent) -> u64| extent.map_or("?".to_owned(), |extent| of(extent).to_string());
-        println!(
-            "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
-            partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
-            ids(&partition.replicas),
-            ids(&partition.in_sync),
-            partition.leader_epoch,
-            shown(|extent| extent.start.value()),
-            shown(|extent| extent.high_watermark.value()),
-            shown(|extent| extent.lag.values().max().copied().unwrap_or_default()),
-            partition.why,
-            more(partition)
-        );
-    }
-    Ok(())
-}
-
-/// Describes the exceptional state of a partition, if there is any.
-fn more(partition: &Partition) -> String {
-    let mut more = String::new();
-    if let Some(moves) = &partition.reassignment {
-        more += &format!("; moves to {}", ids(&moves.target));
-    }
-    if !partition.eligible.is_empty() {
-        more += &format!("; eligible: {}", ids(&partition.eligible));
-    }
-    if !partition.doubted.is_empty() {
-        more += &format!("; may lack acknowledged records: {}", ids(&partition.doubted));
-    }
-    if partition.is_recovering {
-        more += "; may have lost acknowledged records";
-    }
-    more
 }

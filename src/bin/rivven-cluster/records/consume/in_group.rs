@@ -9,13 +9,16 @@ use rivven_cluster::client::{
 };
 use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 use tokio::signal::unix::SignalKind;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::printing::Printer;
 use super::retries::Retries;
 use super::{ConsumeOptions, OnDeletion, OnDivergence};
 use crate::output::Failure;
+use crate::plural::counted_are;
 use crate::records::group::rows;
+use crate::records::stall::NOTICE_AFTER;
+use crate::records::start::Start;
 use crate::signals::Signals;
 
 /// Interval at which the member notes what it has written, and checks that it still owns the partition.
@@ -31,14 +34,18 @@ pub async fn consume(
     partitions: Arc<PartitionManager>,
     retries: Retries,
 ) -> Result<(), Failure> {
-    if let StartAt::Offset(offset) = options.from {
-        return Err(Failure(format!(
-            "a group starts at `earliest` or `latest`: use `group reset --to {offset}` first"
-        )));
-    }
+    let begins_at_end = match options.start() {
+        Start::At(StartAt::Earliest) => false,
+        Start::At(StartAt::Latest) => true,
+        Start::At(StartAt::Offset(_)) | Start::Time(_) | Start::Last(_) => {
+            return Err(Failure(
+                "a group starts at `earliest` or `latest`: pass any other position to `group reset --to` first".to_owned(),
+            ));
+        }
+    };
     let settings = GroupSettings {
         member: format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id()),
-        begins_at_end: options.from == StartAt::Latest,
+        begins_at_end,
         stops_at_difference: options.on_difference == OnDivergence::Stop,
         ..GroupSettings::default()
     };
@@ -48,8 +55,19 @@ pub async fn consume(
     settings.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
     let consumer = GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, settings).await?;
     let stops = Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let takes_over_by = Instant::now() + lifetime + LAST_RECORD_TIMEOUT;
-    let mut member = Member { options, group, partitions, consumer, printer, stops, retries, takes_over_by };
+    let patience = (lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
+    let takes_over_by = Instant::now() + patience;
+    let mut member = Member {
+        options,
+        group,
+        partitions,
+        consumer,
+        printer,
+        stops,
+        retries,
+        takes_over_by,
+        has_noticed: false,
+    };
     let printed = member.print_all().await;
     let closed = member.consumer.close().await;
     printed.and(closed.map_err(Failure::from))
@@ -63,27 +81,24 @@ struct Member<'a> {
     printer: Printer,
     stops: Signals,
     retries: Retries,
-    /// Time by which the lease of a member that had crashed before this one joined has expired.
+    /// Time by which the lease of a member that had crashed before this one joined has expired, or the end of `--timeout`.
     takes_over_by: Instant,
+    /// Whether the member has said that it waits for partitions.
+    has_noticed: bool,
 }
 
 impl Member<'_> {
     async fn print_all(&mut self) -> Result<(), Failure> {
         let follows = self.options.follow;
+        let mut progress_at = Instant::now();
         loop {
-            let consumer = &mut self.consumer;
-            let next = async {
-                if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await }
-            };
-            let next = tokio::select! {
-                biased;
-                _ = self.stops.next() => return Ok(()),
-                next = next => next,
-            };
+            let Some(next) = self.next(progress_at).await? else { return Ok(()) };
             let continues = match next {
                 Ok(Some(records)) => {
                     self.retries.succeeded();
-                    self.print(records).await?
+                    let continues = self.print(records).await?;
+                    progress_at = Instant::now();
+                    continues
                 }
                 Ok(None) => self.may_take_over().await?,
                 Err(failure) if failure.denial().is_some_and(|denial| self.retries.outlasts(denial)) => {
@@ -112,6 +127,55 @@ impl Member<'_> {
         }
     }
 
+    /// Waits for records, or without `--follow` for the end of the member's partitions. Returns `None` after a signal.
+    async fn next(
+        &mut self,
+        progress_at: Instant,
+    ) -> Result<Option<Result<Option<GroupRecords>, GroupFailure>>, Failure> {
+        let follows = self.options.follow;
+        let timeout = if follows { None } else { self.options.access.timeout };
+        let fails_at = Instant::now() + timeout.unwrap_or_default();
+        let mut may_notice = !self.has_noticed;
+        loop {
+            let consumer = &mut self.consumer;
+            let next = async {
+                if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await }
+            };
+            tokio::select! {
+                biased;
+                _ = self.stops.next() => return Ok(None),
+                () = sleep_until(progress_at + NOTICE_AFTER), if may_notice => {
+                    may_notice = false;
+                    self.notice_missing_partitions();
+                }
+                next = next => return Ok(Some(next)),
+                () = sleep_until(fails_at), if timeout.is_some() => {
+                    return Err(Failure(format!(
+                        "no records arrived within --timeout: see `group describe {} {}`",
+                        self.group.escape_debug(),
+                        self.options.topic
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Says that the member waits for the group, unless it only waits for records.
+    fn notice_missing_partitions(&mut self) {
+        if self.consumer.partitions().is_empty() || !(self.options.follow || self.owns_all()) {
+            self.has_noticed = true;
+            eprintln!(
+                "waiting for group {:?} to assign partitions; other members keep theirs until they hand them over or their leases expire",
+                self.group
+            );
+        }
+    }
+
+    fn owns_all(&self) -> bool {
+        u32::try_from(self.consumer.partitions().len()).ok()
+            == self.partitions.partitions(&self.options.topic).ok()
+    }
+
     /// Prints records while the member owns their partition, and finishes those that were written. Returns whether more may
     /// follow.
     async fn print(&mut self, mut records: GroupRecords) -> Result<bool, Failure> {
@@ -137,7 +201,7 @@ impl Member<'_> {
     /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether it has waited.
     async fn may_take_over(&mut self) -> Result<bool, Failure> {
         let own = self.consumer.partitions();
-        if u32::try_from(own.len()).ok() == self.partitions.partitions(&self.options.topic).ok() {
+        if self.owns_all() {
             return Ok(false);
         }
         let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
@@ -150,7 +214,7 @@ impl Member<'_> {
             });
         }
         if lag > 0 {
-            eprintln!("{lag} records are left to other members of the group");
+            eprintln!("{} left to other members of the group", counted_are(lag, "record"));
         }
         // Its share may have grown meanwhile.
         Ok(self.consumer.partitions() != own)

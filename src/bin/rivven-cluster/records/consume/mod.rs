@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_cluster::client::{Discontinuity, GroupPositions, RecordPosition};
+use rivven_cluster::client::{Discontinuity, RecordPosition};
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::quic::{
     ConsumeFailure, Consumed, Consumer, MemoryShare, PartitionManager, Reservation, RouteBy, StartAt,
@@ -21,7 +21,9 @@ use tokio::time::sleep;
 use self::position_file::PositionFile;
 use self::printing::Printer;
 use self::retries::Retries;
-use super::{Form, start_at};
+use super::Form;
+use super::stall::Needed;
+use super::start::Start;
 use crate::access::Access;
 use crate::output::Failure;
 
@@ -46,10 +48,17 @@ pub struct ConsumeOptions {
     /// Read only this partition [default: all].
     #[arg(long)]
     partition: Option<u32>,
-    /// Where to start: `earliest`, `latest` or an offset. A stored position takes precedence.
-    #[arg(long, default_value = "earliest", value_parser = start_at)]
-    from: StartAt,
+    /// Where to start: `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`.
+    ///
+    /// A stored position takes precedence. A time can include records from up to two seconds before it.
+    #[arg(long, value_name = "POSITION", default_value = "earliest", value_parser = Start::parse)]
+    from: Start,
+    /// Start with the last N records of each partition.
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
+    last: Option<u64>,
     /// Wait for new records until interrupted, and retry while the cluster is unavailable or access is withdrawn.
+    ///
+    /// Once the command has started, --timeout limits only each attempt.
     #[arg(long)]
     follow: bool,
     /// Stop after this many records. The stored position is then the one after the last of them.
@@ -122,6 +131,10 @@ impl ConsumeOptions {
         self.group.is_some()
     }
 
+    fn start(&self) -> Start {
+        self.last.map_or(self.from, Start::Last)
+    }
+
     fn form(&self) -> Form {
         match (self.json, self.base64) {
             (true, _) => Form::Json,
@@ -134,10 +147,15 @@ impl ConsumeOptions {
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
     let retries = Retries::begin(&client, options.follow, &options.topic, options.group.as_deref()).await;
-    let ended = match &options.group {
-        Some(group) => in_group::consume(options, group, Arc::new(partitions), retries).await,
-        None => consume_alone(options, Arc::new(partitions), retries).await,
+    let partitions = Arc::new(partitions);
+    let read = async {
+        match &options.group {
+            Some(group) => in_group::consume(options, group, partitions.clone(), retries).await,
+            None => consume_alone(options, partitions.clone(), retries).await,
+        }
     };
+    let needed = Needed { partitions: &partitions, topic: &options.topic, only: options.partition };
+    let ended = needed.while_reading(read).await;
     client.close();
     ended
 }
@@ -154,32 +172,32 @@ async fn consume_alone(
     };
     let mut file = PositionFile::read(options.position.as_deref(), topic)?;
     if file.is_empty() {
-        check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.from).await?;
+        check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.start()).await?;
     }
     let added = options.on_deletion.start_of_unread();
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    if file.is_empty() && options.position.is_some() && may_end_early && options.from != added {
+    if file.is_empty() && options.position.is_some() && may_end_early && options.start() != Start::At(added) {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
         for number in numbers.clone() {
-            file.note(find_start(&partitions, topic, number, options.from).await?);
+            file.note(find_start(&partitions, topic, number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(64);
     let memory = partitions.memory_share(numbers.end - numbers.start);
-    let reader = |number: u32, from: Option<StartAt>, file: &PositionFile| {
+    let reader = |number: u32, from: Option<Start>, file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
             metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
         });
         let (consumer, from) = match id.and_then(|id| file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => (Consumer::new(partitions.clone(), topic, number, from.unwrap_or(added)), from),
+            None => (Consumer::new(partitions.clone(), topic, number, added), from),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, retries };
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
-    let from = (file.is_empty() || options.partition.is_some()).then_some(options.from);
+    let from = (file.is_empty() || options.partition.is_some()).then_some(options.start());
     let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
     let mut printer = Printer::start(options.form(), options.count)?;
     let mut ticks = tokio::time::interval(STORED_EVERY);
@@ -234,11 +252,14 @@ async fn find_start(
     partitions: &Arc<PartitionManager>,
     topic: &str,
     number: u32,
-    from: StartAt,
+    mut from: Start,
 ) -> Result<RecordPosition, Failure> {
-    let end = Consumer::new(partitions.clone(), topic, number, from).offsets().await?.high_watermark;
-    let from = if matches!(from, StartAt::Offset(offset) if end < offset) { StartAt::Latest } else { from };
-    Ok(GroupPositions::new(partitions.clone(), "", topic).find(number, from).await?)
+    if let Start::At(at @ StartAt::Offset(offset)) = from
+        && Consumer::new(partitions.clone(), topic, number, at).offsets().await?.high_watermark < offset
+    {
+        from = Start::At(StartAt::Latest);
+    }
+    Ok(from.position(partitions, topic, number).await?)
 }
 
 /// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.
@@ -246,9 +267,9 @@ async fn check_start(
     partitions: &Arc<PartitionManager>,
     topic: &str,
     numbers: &[u32],
-    from: StartAt,
+    from: Start,
 ) -> Result<(), Failure> {
-    let StartAt::Offset(from) = from else { return Ok(()) };
+    let Start::At(StartAt::Offset(from)) = from else { return Ok(()) };
     let mut end = Offset::default();
     for number in numbers {
         let mut consumer = Consumer::new(partitions.clone(), topic, *number, StartAt::Earliest);
@@ -270,8 +291,8 @@ async fn check_start(
 struct Reader {
     consumer: Consumer,
     number: u32,
-    /// The value of `--from`. `None` after the first read, with a stored position, and for a partition that was added.
-    from: Option<StartAt>,
+    /// Where the user wants to start. `None` after the first read, with a stored position, and for a partition that was added.
+    from: Option<Start>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
     follows: bool,
@@ -282,8 +303,9 @@ impl Reader {
     /// Reads until the end of what was committed at the start, or forever.
     /// Sends the records, each time with the position after them.
     async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<Read>) -> Result<(), Failure> {
+        self.seek_start().await?;
         let mut end = self.find_end().await?;
-        if matches!((self.from, end), (Some(StartAt::Offset(from)), Some(end)) if end < from) {
+        if matches!((self.from, end), (Some(Start::At(StartAt::Offset(from))), Some(end)) if end < from) {
             self.consumer.seek(StartAt::Latest);
         }
         let (mut wait, mut empty) = (Duration::ZERO, 0);
@@ -316,6 +338,19 @@ impl Reader {
         )))
     }
 
+    async fn seek_start(&mut self) -> Result<(), Failure> {
+        let Some(from) = self.from else { return Ok(()) };
+        loop {
+            match from.resolve(&mut self.consumer).await {
+                Ok(at) => {
+                    self.consumer.seek(at);
+                    return Ok(());
+                }
+                Err(failure) => self.resume_after(failure).await?,
+            }
+        }
+    }
+
     /// Returns the offset at which this run stops, if it does.
     async fn find_end(&mut self) -> Result<Option<Offset>, Failure> {
         if self.follows {
@@ -334,7 +369,9 @@ impl Reader {
         let number = self.number;
         match self.consumer.skip_to_valid() {
             None => return self.wait(failure).await,
-            Some(Discontinuity::Deleted { .. }) if matches!(self.from, Some(StartAt::Offset(_))) => {
+            Some(Discontinuity::Deleted { .. })
+                if matches!(self.from, Some(Start::At(StartAt::Offset(_)))) =>
+            {
                 return Err(failure.into());
             }
             Some(Discontinuity::Deleted { had, start }) if self.on_deletion == OnDeletion::Stop => {

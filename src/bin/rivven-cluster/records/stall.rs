@@ -1,0 +1,135 @@
+//! Says why a command waits for the partitions of a topic.
+
+use core::convert::Infallible;
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::client::{Consumer, PartitionManager, StartAt};
+use rivven_cluster::partition::metadata::Partition;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Time after which a command says what it waits for.
+pub const NOTICE_AFTER: Duration = Duration::from_millis(1250);
+/// Time after which a command that reads checks that the leaders answer. Most commands have ended by then.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
+
+/// Runs `work`, and says once what it waits for if it is slow.
+pub async fn with_notice<T>(work: impl Future<Output = T>, awaited: impl FnOnce() -> String) -> T {
+    let notice = async {
+        sleep(NOTICE_AFTER).await;
+        awaited()
+    };
+    beside(work, notice).await
+}
+
+/// Runs `work`, and prints the notice if that completes first.
+async fn beside<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
+    let say = async {
+        let awaited = notice.await;
+        eprintln!("waiting for {awaited}");
+        pending::<Infallible>().await
+    };
+    tokio::select! {
+        biased;
+        done = work => done,
+        never = say => match never {},
+    }
+}
+
+/// The partitions that a command needs.
+#[derive(Clone, Copy)]
+pub struct Needed<'a> {
+    pub partitions: &'a Arc<PartitionManager>,
+    pub topic: &'a str,
+    /// `None` for all partitions of the topic.
+    pub only: Option<u32>,
+}
+
+impl Needed<'_> {
+    /// Returns what a slow write waits for.
+    pub fn awaited_by_write(&self) -> String {
+        let topic = self.topic;
+        self.missing_leader().or_else(|| self.missing_replicas()).unwrap_or_else(|| {
+            format!(
+                "the in-sync replicas of topic {topic} to acknowledge the write; see `topic describe {topic}`"
+            )
+        })
+    }
+
+    /// Runs `read`, and says once if a partition cannot be read.
+    ///
+    /// The duration of a read shows nothing, because it also waits for new records and for the reader of the output.
+    pub async fn while_reading<T>(&self, read: impl Future<Output = T>) -> T {
+        let notice = async {
+            sleep(PROBE_AFTER).await;
+            let mut silent = self.silent_leader().await;
+            loop {
+                match self.missing_leader().or(silent.take()) {
+                    Some(awaited) => return awaited,
+                    None => sleep(NOTICE_AFTER).await,
+                }
+            }
+        };
+        beside(read, notice).await
+    }
+
+    fn missing_leader(&self) -> Option<String> {
+        let topic = self.topic;
+        let number = self.find(|number, partition, _| partition.leader.is_none().then_some(number))?;
+        Some(format!(
+            "partition {number} of topic {topic}, which has no leader; see `topic describe {topic}`"
+        ))
+    }
+
+    fn missing_replicas(&self) -> Option<String> {
+        let topic = self.topic;
+        self.find(|number, partition, needed| {
+            let in_sync = partition.in_sync.len();
+            (in_sync < needed).then(|| {
+                format!(
+                    "{needed} in-sync replicas of partition {number} of topic {topic}, which has {in_sync}; see `topic describe {topic}`"
+                )
+            })
+        })
+    }
+
+    /// Asks each leader for the offsets of its partition with the smallest ISR, and names one that does not tell them.
+    async fn silent_leader(&self) -> Option<String> {
+        let mut weakest = BTreeMap::new();
+        self.find(|number, partition, _| -> Option<()> {
+            let candidate = (partition.in_sync.len(), number);
+            let chosen = weakest.entry(partition.leader?).or_insert(candidate);
+            *chosen = candidate.min(*chosen);
+            None
+        });
+        let mut probes = JoinSet::new();
+        for (leader, (_, number)) in weakest {
+            let mut consumer = Consumer::new(self.partitions.clone(), self.topic, number, StartAt::Earliest);
+            probes.spawn(async move {
+                timeout(NOTICE_AFTER, consumer.offsets()).await.is_err().then_some((number, leader))
+            });
+        }
+        let (number, leader) = probes.join_all().await.into_iter().flatten().min()?;
+        // A new leader does not know the high watermark until enough replicas are in sync.
+        let awaited = Needed { only: Some(number), ..*self }.missing_replicas();
+        Some(awaited.unwrap_or_else(|| {
+            format!("an answer from node {leader}, which leads partition {number} of topic {}", self.topic)
+        }))
+    }
+
+    /// Returns the first result of `visit`, which gets each partition with its number and its minimum ISR size.
+    fn find<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
+        self.partitions.with_metadata(|metadata| {
+            let (_, topic) = metadata.topic_named(self.topic)?;
+            let mut needed = (0..)
+                .zip(&topic.partitions)
+                .filter(|(number, _)| self.only.is_none_or(|only| only == *number));
+            needed.find_map(|(number, partition)| {
+                visit(number, partition, partition.min_in_sync(topic.spec.min_in_sync))
+            })
+        })
+    }
+}

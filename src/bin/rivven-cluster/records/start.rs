@@ -1,0 +1,90 @@
+//! The position at which `consume` starts, or to which `group reset` moves a group.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rivven_cluster::client::{
+    ConsumeFailure, Consumer, GroupPositions, PartitionManager, RecordPosition, StartAt,
+};
+use rivven_cluster::id::Offset;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// A position as the user names it, for all partitions.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Start {
+    At(StartAt),
+    /// At the first record since this time.
+    Time(SystemTime),
+    /// This many records before the end.
+    Last(u64),
+}
+
+impl Start {
+    pub(super) fn parse(text: &str) -> Result<Start, String> {
+        match text {
+            "earliest" | "beginning" => return Ok(Start::At(StartAt::Earliest)),
+            "latest" | "end" => return Ok(Start::At(StartAt::Latest)),
+            _ => {}
+        }
+        if let Ok(offset) = text.parse() {
+            return Ok(Start::At(StartAt::Offset(Offset::new(offset))));
+        }
+        if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
+            return Ok(Start::Time(time.into()));
+        }
+        // Without its unit, an age is a mistyped offset.
+        match crate::values::duration(text) {
+            Ok(age) if text.ends_with(char::is_alphabetic) => Ok(Start::ago(age)),
+            Ok(_) | Err(_) => Err(format!(
+                "{text:?} is not a position: use `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`"
+            )),
+        }
+    }
+
+    fn ago(age: Duration) -> Start {
+        Start::Time(SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH))
+    }
+
+    /// Finds the position in a partition, in the form that can be stored.
+    pub(super) async fn position(
+        self,
+        partitions: &Arc<PartitionManager>,
+        topic: &str,
+        number: u32,
+    ) -> Result<RecordPosition, ConsumeFailure> {
+        let at =
+            self.resolve(&mut Consumer::new(partitions.clone(), topic, number, StartAt::Earliest)).await?;
+        GroupPositions::new(partitions.clone(), "", topic).find(number, at).await
+    }
+
+    /// Finds the position in the partition of a consumer, which does not move.
+    pub(super) async fn resolve(self, consumer: &mut Consumer) -> Result<StartAt, ConsumeFailure> {
+        match self {
+            Start::At(at) => Ok(at),
+            Start::Time(time) => consumer.offset_at_time(time).await.map(StartAt::Offset),
+            Start::Last(count) => {
+                let log = consumer.offsets().await?;
+                let first = Offset::new(log.high_watermark.value().saturating_sub(count));
+                Ok(StartAt::Offset(first.max(log.start)))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn number_is_an_offset_and_a_time_needs_a_zone_or_a_unit() {
+        assert_eq!(Start::parse("15"), Ok(Start::At(StartAt::Offset(Offset::new(15)))));
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
+        assert_eq!(Start::parse("1970-01-02T02:00:00+02:00"), Ok(Start::Time(time)));
+        let Ok(Start::Time(time)) = Start::parse("2h") else { panic!("an age is a time") };
+        assert_eq!(time.elapsed().unwrap().as_secs() / 3600, 2);
+        for wrong in ["1_000", "-5", "2026-05-01", "2026-05-01T12:00:00", "first", ""] {
+            assert!(Start::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Asks the leaders of a topic's partitions for their offsets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, Offset};
+use rivven_cluster::primitives::to_usize;
+use rivven_cluster::quic::{Consumer, Offsets, PartitionError, PartitionManager, StartAt};
+use rivven_cluster::sorted_map::SortedMap;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Maximum time to wait for the offsets of a partition.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Offsets of a partition.
+#[derive(Clone, Serialize)]
+pub(super) struct Extent {
+    pub(super) start: Offset,
+    pub(super) high_watermark: Offset,
+    end: Offset,
+    /// Number of records that each follower lacks, as far as the leader knows.
+    pub(super) lag: SortedMap<NodeId, u64>,
+}
+
+impl Extent {
+    /// Returns the number of committed records.
+    pub(super) fn records(&self) -> u64 {
+        self.high_watermark.value().saturating_sub(self.start.value())
+    }
+}
+
+/// Returns the offsets of each partition whose leader answers. It asks all leaders in parallel.
+pub(super) async fn extents(
+    manager: Arc<PartitionManager>,
+    name: String,
+) -> Result<Vec<Option<Extent>>, PartitionError> {
+    let count = manager.partitions(&name)?;
+    let mut asked = JoinSet::new();
+    for number in 0..count {
+        let mut consumer = Consumer::new(manager.clone(), &name, number, StartAt::Earliest);
+        asked.spawn(async move { (number, timeout(PATIENCE, consumer.offsets()).await) });
+    }
+    let mut all = vec![None; to_usize(count)];
+    for (number, answer) in asked.join_all().await {
+        let Ok(Ok(Offsets { start, high_watermark, end, followers })) = answer else { continue };
+        let behind = |(node, has): (NodeId, Offset)| (node, end.value().saturating_sub(has.value()));
+        let lag = followers.into_iter().map(behind).collect();
+        all[to_usize(number)] = Some(Extent { start, high_watermark, end, lag });
+    }
+    Ok(all)
+}

@@ -1,0 +1,162 @@
+//! `topic list` and `topic describe`.
+
+use std::sync::Arc;
+
+use rivven_cluster::id::{NodeId, TopicId};
+use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, Topic};
+use rivven_cluster::quic::PartitionManager;
+use serde::Serialize;
+
+use super::extent::{Extent, extents};
+use crate::access::ids;
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
+
+/// Output of `describe --json`.
+#[derive(Serialize)]
+struct Description<'a> {
+    id: TopicId,
+    fenced: Vec<NodeId>,
+    #[serde(flatten)]
+    topic: &'a Topic,
+    /// Offsets of each partition whose leader answers.
+    offsets: Vec<Option<Extent>>,
+}
+
+pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
+    if json {
+        let topics: Vec<Description> =
+            metadata.topics().map(|(id, topic)| describe_as(metadata, id, topic, &[])).collect();
+        print_json(&topics)?;
+        return Ok(());
+    }
+    println!(
+        "{:<32} {:>10} {:>9} {:>11} {:>10} {:>16}",
+        "topic", "partitions", "replicas", "min in sync", "leaderless", "under-replicated"
+    );
+    for (_, topic) in metadata.topics() {
+        let leaderless = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
+        let spec = &topic.spec;
+        let is_under_replicated = |partition: &&Partition| {
+            partition.in_sync.len() < partition.replicas.len().max(spec.replicas.into())
+        };
+        let under_replicated = topic.partitions.iter().filter(is_under_replicated).count();
+        println!(
+            "{:<32} {:>10} {:>9} {:>11} {leaderless:>10} {under_replicated:>16}",
+            spec.name,
+            topic.partitions.len(),
+            spec.replicas,
+            spec.min_in_sync
+        );
+    }
+    Ok(())
+}
+
+fn describe_as<'a>(
+    metadata: &Metadata,
+    id: TopicId,
+    topic: &'a Topic,
+    offsets: &[Option<Extent>],
+) -> Description<'a> {
+    let fenced = metadata.nodes().filter(|(_, record)| record.state == NodeState::Fenced);
+    Description { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
+}
+
+/// Describes one topic, or all.
+pub(super) async fn describe(
+    manager: &Arc<PartitionManager>,
+    name: Option<&str>,
+    json: bool,
+) -> Result<(), Failure> {
+    let names: Vec<String> = match name {
+        Some(name) => vec![name.to_owned()],
+        None => manager
+            .with_metadata(|metadata| metadata.topics().map(|(_, topic)| topic.spec.name.clone()).collect()),
+    };
+    let asked: Vec<_> =
+        names.iter().map(|name| tokio::spawn(extents(manager.clone(), name.clone()))).collect();
+    let mut offsets = Vec::new();
+    for answer in asked {
+        // A topic that does not exist is noticed below.
+        offsets.push(answer.await?.unwrap_or_default());
+    }
+    manager.with_metadata(|metadata| {
+        let found = names.iter().zip(&offsets).filter_map(|(name, offsets)| {
+            let (id, topic) = metadata.topic_named(name)?;
+            Some(describe_as(metadata, id, topic, offsets))
+        });
+        let found: Vec<Description> = found.collect();
+        match (name, &found[..]) {
+            (Some(name), []) => Err(Failure(format!("topic {name:?} does not exist"))),
+            (Some(_), [only]) if json => print_json(only),
+            _ if json => print_json(&found),
+            _ => {
+                for (place, description) in found.iter().enumerate() {
+                    if place > 0 {
+                        println!();
+                    }
+                    print_description(metadata, description);
+                }
+                Ok(())
+            }
+        }
+    })
+}
+
+fn print_description(metadata: &Metadata, description: &Description) {
+    let Description { id, topic, offsets, .. } = description;
+    let spec = &topic.spec;
+    println!(
+        "topic {}, id {id}: {} of {}, of which {} must be in sync",
+        spec.name,
+        counted(topic.partitions.len(), "partition"),
+        counted(spec.replicas, "replica"),
+        spec.min_in_sync
+    );
+    println!("kept: {}", spec.retention);
+    for (node, record) in metadata.nodes().filter(|(_, record)| record.state != NodeState::Active) {
+        let what = match record.state {
+            NodeState::Fenced => format!("fenced: {}", record.reason),
+            NodeState::ShuttingDown | NodeState::Active => "shutting down".to_owned(),
+        };
+        println!("node {node} at {} is {what}", record.address);
+    }
+    println!(
+        "{:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  leadership",
+        "partition", "leader", "replicas", "in sync", "epoch", "start", "committed", "lag"
+    );
+    for (number, partition) in topic.partitions.iter().enumerate() {
+        let extent = offsets.get(number).and_then(Option::as_ref);
+        let shown = |of: fn(&Extent) -> u64| extent.map_or("?".to_owned(), |extent| of(extent).to_string());
+        println!(
+            "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
+            partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
+            ids(&partition.replicas),
+            ids(&partition.in_sync),
+            partition.leader_epoch,
+            shown(|extent| extent.start.value()),
+            shown(|extent| extent.high_watermark.value()),
+            shown(|extent| extent.lag.values().max().copied().unwrap_or_default()),
+            partition.why,
+            more(partition)
+        );
+    }
+}
+
+/// Describes the exceptional state of a partition, if there is any.
+fn more(partition: &Partition) -> String {
+    let mut more = String::new();
+    if let Some(moves) = &partition.reassignment {
+        more += &format!("; moves to {}", ids(&moves.target));
+    }
+    if !partition.eligible.is_empty() {
+        more += &format!("; eligible: {}", ids(&partition.eligible));
+    }
+    if !partition.doubted.is_empty() {
+        more += &format!("; may lack acknowledged records: {}", ids(&partition.doubted));
+    }
+    if partition.is_recovering {
+        more += "; may have lost acknowledged records";
+    }
+    more
+}
