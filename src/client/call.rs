@@ -208,7 +208,7 @@ impl Call {
                 }
             }
             Ok(Reply::Unknown) => {
-                let why = "the node lost its leadership, or had no memory for the response";
+                let why = "the node lost its leadership, or the response exceeded 16 MiB or its free memory";
                 (why.to_owned(), true)
             }
             Ok(reply) => {

@@ -218,6 +218,9 @@ pub struct Page {
 #[non_exhaustive]
 pub enum Outcome {
     /// The key was set. Contains its previous entry, if it existed.
+    ///
+    /// If the previous values of a transaction exceed 16 MiB in total, it is applied, but the client reports `Unknown`. An
+    /// [`Operation::Delete`] of the key before the put avoids that, and restarts the key's version and creation index.
     Put(Option<Entry>),
     /// The number of keys that were deleted.
     Deleted(u64),
