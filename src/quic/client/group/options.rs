@@ -46,6 +46,10 @@ impl GroupOptions {
     ///
     /// The position is validated against the log like a committed one. If `lookup` fails, the member reports
     /// [`GroupFailure::Lookup`](crate::client::GroupFailure::Lookup) and calls it again.
+    ///
+    /// For exactly-once processing, also set [`stops_at_difference`](GroupSettings::stops_at_difference) and
+    /// [`stops_at_deletion`](Self::stops_at_deletion). This method sets neither, so the member would continue after a
+    /// divergence of the log, and skip unread records that were deleted.
     #[must_use]
     #[doc(alias("on_partitions_assigned", "seek"))]
     pub fn with_positions<F, E>(
