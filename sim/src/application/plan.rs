@@ -92,7 +92,7 @@ impl Plan {
         Plan { format: FORMAT, seed, hosts, added_hosts: Vec::new(), history: None, faults: Vec::new() }
     }
 
-    /// Parses the plan of a simulation with this number of hosts.
+    /// Parses the plan of a simulation with this number of hosts, and warns of unknown fields in its faults.
     pub(super) fn parse(text: &str, hosts: u64) -> Result<Plan, PlanError> {
         #[derive(Deserialize)]
         struct Header {
@@ -103,7 +103,7 @@ impl Plan {
         if format != FORMAT {
             return Err(PlanError::Format(format));
         }
-        let plan: Plan = serde_json::from_str(text)?;
+        let (plan, unknown) = Plan::decode(text)?;
         if plan.hosts != hosts {
             return Err(PlanError::Hosts { found: plan.hosts, expected: hosts });
         }
@@ -118,7 +118,18 @@ impl Plan {
                 return Err(PlanError::Fault { id: window.id, problem });
             }
         }
+        for field in unknown {
+            eprintln!("warning: the unknown field {field} of the plan is ignored");
+        }
         Ok(plan)
+    }
+
+    /// Returns a plan with the paths of the fields that it ignores.
+    fn decode(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
+        let (mut json, mut unknown) = (serde_json::Deserializer::from_str(text), Vec::new());
+        let plan = serde_ignored::deserialize(&mut json, |field| unknown.push(field.to_string()))?;
+        json.end()?;
+        Ok((plan, unknown))
     }
 
     pub(super) fn to_text(&self) -> String {
@@ -228,5 +239,12 @@ mod tests {
             let error = Plan::parse(&text.replace(right, wrong), 3).unwrap_err().to_string();
             assert!(error.contains(complaint), "{error}");
         }
+    }
+
+    #[test]
+    fn unknown_fields_of_a_fault_are_named() {
+        let text = r#"{ "format": 1, "seed": 7, "hosts": 3, "faults": [{ "id": 2, "begins": 10, "ends": 20, "end": 30, "fault": { "pause": { "node": 3, "nodes": [1] } } }] }"#;
+        assert_eq!(Plan::decode(text).unwrap().1, ["faults.0.end", "faults.0.fault.nodes"]);
+        assert!(Plan::parse(text, 3).is_ok());
     }
 }
