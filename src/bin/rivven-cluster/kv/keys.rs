@@ -9,7 +9,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Id};
 use rivven_cluster::kv::Range;
 
-use super::bytes;
+use super::format::bytes;
 
 /// The keys that a command works on.
 #[derive(Debug, Eq, PartialEq)]

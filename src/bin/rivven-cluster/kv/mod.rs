@@ -3,33 +3,30 @@
 //! Keys and values are arbitrary bytes. Plain output prints them unchanged, `--json` replaces invalid UTF-8, and
 //! `--base64` prints lossless JSON.
 
+mod format;
 mod json;
 mod keys;
 mod read;
 mod watch;
 mod write;
 
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::Range;
 use rivven_cluster::quic::Client;
 
-use self::json::{Coding, TRANSACTION_HELP};
+use self::format::Format;
+pub use self::format::{ABSENT, bytes, print_bytes};
+use self::json::TRANSACTION_HELP;
 use self::keys::Keys;
 use self::read::Pages;
 use crate::access::Access;
 use crate::confirm::Confirmation;
-use crate::output::{self, Failure};
-
-/// Exit code if a key or leader does not exist, or if the condition of a transaction does not hold.
-pub const ABSENT: u8 = 3;
+use crate::output::Failure;
 
 /// Read, write and watch keys in the key-value store.
 #[derive(clap::Args)]
@@ -170,28 +167,6 @@ impl Revision {
     }
 }
 
-/// Format of keys and values in the output.
-#[derive(clap::Args)]
-struct Format {
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
-    /// Print lossless JSON, with keys and values in Base64.
-    #[arg(long, conflicts_with = "json")]
-    base64: bool,
-}
-
-impl Format {
-    /// Returns how JSON contains the bytes; `None` prints lines of bytes.
-    fn coding(&self) -> Option<Coding> {
-        match (self.json, self.base64) {
-            (_, true) => Some(Coding::Base64),
-            (true, false) => Some(Coding::Text),
-            (false, false) => None,
-        }
-    }
-}
-
 pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
     let client = options.action.access().client()?;
     let done = execute(&client, &options.action).await;
@@ -236,22 +211,4 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns a line with fields that are separated by tabs.
-fn line(fields: &[&[u8]]) -> Vec<u8> {
-    let mut line = fields.join(&b'\t');
-    line.push(b'\n');
-    line
-}
-
-/// Prints any bytes at once. Returns false once the reader has closed the pipe.
-pub fn print_bytes(bytes: &[u8]) -> bool {
-    let mut out = io::stdout().lock();
-    output::note(out.write_all(bytes).and_then(|()| out.flush()))
-}
-
-/// Returns the bytes of an argument.
-pub fn bytes(argument: &OsStr) -> Bytes {
-    Bytes::copy_from_slice(argument.as_bytes())
 }

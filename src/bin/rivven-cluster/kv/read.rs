@@ -8,8 +8,8 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Page, Range, Refusal, SCANNED_MAX, Scan};
 use rivven_cluster::quic::{Client, ClientError};
 
+use super::format::{ABSENT, Format, bytes, line, print_bytes};
 use super::json::Listing;
-use super::{ABSENT, Format, bytes, line, print_bytes};
 use crate::output::{Failure, print_json};
 
 pub(super) async fn get(

@@ -10,8 +10,8 @@ use rivven_cluster::kv::{Entry, Range, Refusal, Scan};
 use rivven_cluster::quic::{Client, ClientError, Watch};
 use tokio::time::sleep;
 
+use super::format::{Format, line, print_bytes};
 use super::read::Pages;
-use super::{Format, line, print_bytes};
 use crate::output::Failure;
 
 /// Pause before the watch tries again after a failure.

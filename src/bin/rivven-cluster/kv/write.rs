@@ -17,9 +17,9 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::wire::FRAME_BYTES_MAX;
 use serde_json::json;
 
+use super::format::{ABSENT, Format, bytes, line, print_bytes};
 use super::json::{Coding, Document};
 use super::keys::Keys;
-use super::{ABSENT, Format, bytes, line, print_bytes};
 use crate::confirm::Confirmation;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
