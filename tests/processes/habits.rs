@@ -105,6 +105,8 @@ fn only_the_waiter_for_a_lock_reports_a_wait(config: &str) {
     assert!(held.status.success() && held.stderr.is_empty(), "{held:?}");
     let holder = Beside::start(&["lock", "a", "--config", config, "--", "sh", "-c", "echo held; cat"]);
     assert_eq!(holder.line(), "held");
+    let at_once = rivven(&["lock", "a", "--timeout", "0", "--config", config, "--", "true"]);
+    assert_eq!(at_once.status.code(), Some(123), "{at_once:?}");
     let (code, said) = times_out(config, "lock a -- true");
     assert!(code == Some(123) && said.starts_with("waiting for the holder of \"a\""), "{said}");
 }

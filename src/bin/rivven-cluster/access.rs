@@ -20,7 +20,7 @@ use crate::waiting::watch_quorum;
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options that select the cluster and the certificate.
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub struct Access {
     /// Configuration file of any node, or a file from `access issue` [default: $RIVVEN_CONFIG, or rivven/node.yaml].
     #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
@@ -72,11 +72,7 @@ impl Access {
             |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
         let beside = Some(crate::file::operator(&self.config)).filter(is_there);
         let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
-        Access {
-            config: self.config.clone(),
-            operator: self.operator.clone().or(beside),
-            timeout: self.timeout,
-        }
+        Access { operator: self.operator.clone().or(beside), ..self.clone() }
     }
 
     /// Reads the files that the options name.
@@ -123,6 +119,11 @@ impl Access {
     pub fn client_with(&self, default: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
         let timeout = self.timeout.unwrap_or(default);
+        if timeout.is_zero() {
+            return Err(Failure(
+                "--timeout 0 leaves the cluster no time to answer: use a time such as `5s`".to_owned(),
+            ));
+        }
         let client = cluster.open(&cluster.credentials, timeout)?;
         watch_quorum(&client, &cluster.addresses, timeout);
         let Cluster { credentials, files, node, .. } = cluster;

@@ -279,7 +279,7 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let steps = vec![Step::Remove(node)];
     warn_of_removals(&client, &members, &steps).await?;
     options.confirmation.ask(&format!(
-        "Node {node} leaves its cluster permanently, and stops. Its ID and its data can never be used again."
+        "Node {node} leaves its cluster permanently, and stops. It cannot return with this ID or its data."
     ))?;
     let members = change(&client, steps).await?;
     println!("node {node} has left the cluster; its id must not be used again");

@@ -254,7 +254,9 @@ async fn hold(
     command: &[OsString],
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&PASSED_ON)?;
-    let client = access.client()?;
+    // As for flock(1), a timeout of 0 means not to wait for other holders.
+    let client =
+        Access { timeout: access.timeout.filter(|time| !time.is_zero()), ..access.clone() }.client()?;
     let gives_up = terms.wait.or(access.timeout).map(|wait| Instant::now() + wait);
     let waited = Wait { client: &client, name, wish, terms, command }.turn(gives_up, &mut signals).await?;
     let held = match waited {
