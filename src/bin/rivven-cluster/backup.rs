@@ -16,7 +16,8 @@ use tokio::io::AsyncWrite;
 use tokio::time::{sleep, timeout};
 
 use crate::offline::{DataDirOptions, open};
-use crate::output::{Failure, counted};
+use crate::output::Failure;
+use crate::plural::counted;
 use crate::recover::named;
 use crate::waiting::{NOTICE_AFTER, watch_quorum};
 use crate::{file, values};
@@ -76,13 +77,13 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
     let summary = match source {
         Source::Cluster => format!(
             "saved cluster {cluster} from node {node}, up to index {last}; {} with {record_bytes} bytes of records",
-            counted(partitions, "partition", "partitions")
+            counted(partitions, "partition")
         ),
         Source::StoppedNode => {
             warn_of_missing_writes(&report);
             format!(
                 "saved node {node} of cluster {cluster}, up to index {last}; {} with {record_bytes} bytes of records",
-                counted(partitions, "replica", "replicas")
+                counted(partitions, "replica")
             )
         }
     };

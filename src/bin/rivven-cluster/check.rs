@@ -13,7 +13,8 @@ use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, S
 use rustix::fs::Access;
 use tokio::time::timeout;
 
-use crate::output::{Failure, counted};
+use crate::output::Failure;
+use crate::plural::counted;
 use crate::waiting::announced;
 
 /// Time after which the answer can only have come from another name server than the first.
@@ -60,7 +61,7 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
     match problems {
         0 => Ok(()),
-        problems => Err(Failure(format!("found {}; see above", counted(problems, "problem", "problems")))),
+        problems => Err(Failure(format!("found {}; see above", counted(problems, "problem")))),
     }
 }
 

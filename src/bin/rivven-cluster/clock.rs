@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::output::counted;
+use crate::plural::counted;
 
 /// Returns the seconds since the Unix epoch.
 pub fn unix_now() -> u64 {
@@ -26,10 +26,10 @@ pub fn time_of_day(timestamp: &str) -> &str {
 
 /// Rounds a number of seconds to a unit of which it has at least two.
 pub fn span(seconds: u64) -> String {
-    for (length, one, many) in [(86_400, "day", "days"), (3600, "hour", "hours"), (60, "minute", "minutes")] {
+    for (length, unit) in [(86_400, "day"), (3600, "hour"), (60, "minute")] {
         if seconds >= 2 * length {
-            return counted(seconds.saturating_add(length / 2) / length, one, many);
+            return counted(seconds.saturating_add(length / 2) / length, unit);
         }
     }
-    counted(seconds, "second", "seconds")
+    counted(seconds, "second")
 }

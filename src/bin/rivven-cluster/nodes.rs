@@ -6,7 +6,8 @@ use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeRecord, N
 use serde::Serialize;
 
 use crate::access::{Access, id};
-use crate::output::{Failure, counted, print_json};
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
 use crate::waiting::announced;
 
 /// List and drain the nodes that host partitions; show the feature level.
@@ -196,8 +197,8 @@ fn print(explanation: &Explanation) {
             let Explanation { replicas, in_sync, leads, .. } = explanation;
             println!(
                 "holds      {}, {in_sync} in sync, and leads {}",
-                counted(replicas, "replica", "replicas"),
-                counted(leads, "partition", "partitions")
+                counted(replicas, "replica"),
+                counted(leads, "partition")
             );
         }
         None => println!("state      unknown: it has never registered, or its record was removed"),
@@ -229,7 +230,7 @@ fn print(explanation: &Explanation) {
         );
     }
     if explanation.flaps > 0 {
-        println!("flaps      it was fenced {} recently", counted(explanation.flaps, "time", "times"));
+        println!("flaps      it was fenced {} recently", counted(explanation.flaps, "time"));
     }
     if explanation.is_given_up {
         println!("replicas   move to other nodes, if any can host them");

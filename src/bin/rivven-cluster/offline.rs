@@ -14,7 +14,8 @@ use rivven_cluster::node::{Durable, Holdings};
 use serde_json::json;
 
 use crate::file::load;
-use crate::output::{Failure, counted, print_json};
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
 use crate::status::describe_formation;
 
 /// Options that select a data directory.
@@ -229,9 +230,9 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     }
     println!(
         "no damage found: {} after a snapshot of {} bytes; {} of records, {bytes} bytes",
-        counted(durable.entries.len(), "entry", "entries"),
+        counted(durable.entries.len(), "entry"),
         durable.snapshot.map_or(0, |snapshot| snapshot.state.len()),
-        counted(batches, "batch", "batches")
+        counted(batches, "batch")
     );
     Ok(())
 }

@@ -25,12 +25,6 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Formats a number with the singular or the plural of its noun.
-pub fn counted(number: impl fmt::Display, one: &str, many: &str) -> String {
-    let number = number.to_string();
-    format!("{number} {}", if number == "1" { one } else { many })
-}
-
 /// Writes to the standard error without private keys and join tokens, and ignores write errors.
 pub fn complain(text: Arguments<'_>) {
     let _ = io::stderr().lock().write_all(redact(&text.to_string()).as_bytes());

@@ -13,7 +13,8 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::access::{Access, id, ids};
-use crate::output::{Failure, counted, print_json};
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
 use crate::topic::NODES_COME_WITHIN;
 use crate::waiting::announced;
 
@@ -162,7 +163,7 @@ fn print_active(active: Option<&Active>) {
             (true, false) => "is being executed",
             (false, false) => "is not fully submitted yet",
         };
-        let (id, changes) = (plan.id, counted(plan.changes.len(), "change", "changes"));
+        let (id, changes) = (plan.id, counted(plan.changes.len(), "change"));
         println!("plan {id} {state}: {done} of {changes} done, {under_way} in progress, {waiting} waiting");
         if *is_paused {
             println!("some changes wait until a partition that has lost replicas can spare one again");
@@ -203,8 +204,8 @@ fn print_planned(planned: &Plan, metadata: &Metadata) {
     };
     println!(
         "a new plan would change {} and copy {}; {proof}",
-        counted(changes.len(), "partition", "partitions"),
-        counted(moves, "replica", "replicas")
+        counted(changes.len(), "partition"),
+        counted(moves, "replica")
     );
     let part = |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
     println!(

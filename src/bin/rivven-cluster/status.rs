@@ -13,7 +13,8 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::health::ProblemJson;
-use crate::output::{Failure, counted, print_json};
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
 use crate::target::{Target, TargetOptions};
 use crate::waiting::announced;
 
@@ -129,8 +130,8 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
         if scrub_rate > 0 {
             println!(
                 "scrub      {}, {remaining_bytes} bytes left in this one, {} repaired",
-                counted(passes, "pass", "passes"),
-                counted(repaired_batches, "batch", "batches")
+                counted(passes, "pass"),
+                counted(repaired_batches, "batch")
             );
         }
         for alarm in health.alarms().into_iter().chain(health.problems.iter().map(ToString::to_string)) {
@@ -150,10 +151,7 @@ fn print_database(usage: DatabaseUsage) {
         println!("           {reader} retains {} bytes of commands", usage.retained_bytes);
     }
     if usage.dropped_readers > 0 {
-        println!(
-            "           dropped {} that retained too much",
-            counted(usage.dropped_readers, "reader", "readers")
-        );
+        println!("           dropped {} that retained too much", counted(usage.dropped_readers, "reader"));
     }
 }
 

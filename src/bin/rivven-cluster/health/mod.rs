@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use self::json::ProblemJson;
 use self::survey::{Survey, Surveyor};
 use crate::access::{Access, id};
-use crate::output::{Failure, counted, print_json};
+use crate::output::{Failure, print_json};
+use crate::plural::counted;
 use crate::waiting::announced;
 
 /// Default time to wait for a leader.
@@ -151,5 +152,5 @@ fn can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
 }
 
 fn failures(count: usize) -> String {
-    counted(count, "failure", "failures")
+    counted(count, "failure")
 }

@@ -9,7 +9,7 @@ use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 use super::failures;
 use super::problems::{Finding, Severity};
 use super::survey::{Placement, State, Survey};
-use crate::output::counted;
+use crate::plural::counted;
 
 pub const COLUMNS: usize = 100;
 const TITLES: [&str; 11] =
@@ -71,15 +71,15 @@ pub fn verdict(survey: &Survey) -> Vec<String> {
 fn headline(health: &ClusterHealth) -> String {
     let mut facts = vec![leadership(health)];
     let learners = health.members.iter().filter(|member| member.part == Part::Learner).count();
-    facts.push(counted(health.members.len() - learners, "voter", "voters"));
+    facts.push(counted(health.members.len() - learners, "voter"));
     if learners > 0 {
-        facts.push(counted(learners, "learner", "learners"));
+        facts.push(counted(learners, "learner"));
     }
     if let Some(metadata) = &health.metadata
         && metadata.partitions() > 0
     {
-        facts.push(counted(metadata.topics().count(), "topic", "topics"));
-        facts.push(counted(metadata.partitions(), "partition", "partitions"));
+        facts.push(counted(metadata.topics().count(), "topic"));
+        facts.push(counted(metadata.partitions(), "partition"));
     }
     facts.join(", ")
 }

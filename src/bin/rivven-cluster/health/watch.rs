@@ -13,7 +13,8 @@ use super::problems::{self, Finding};
 use super::survey::{Survey, Surveyor};
 use super::text;
 use crate::clock::{time_of_day, timestamp};
-use crate::output::{Failure, counted};
+use crate::output::Failure;
+use crate::plural::counted;
 use crate::waiting::announced;
 
 /// Time between two rounds. A round takes longer while a node does not answer.
@@ -91,10 +92,7 @@ fn fit(survey: &Survey, problems: &[Finding], events: &[String], time: &str, row
         let mut next = text::finding(problem);
         let is_last = shown + 1 == problems.len();
         if shown > 0 && lines.len() + next.len() + usize::from(!is_last) > room {
-            lines.push(format!(
-                "{}: see `health`",
-                counted(problems.len() - shown, "more problem", "more problems")
-            ));
+            lines.push(format!("{}: see `health`", counted(problems.len() - shown, "more problem")));
             break;
         }
         lines.append(&mut next);

@@ -8,7 +8,7 @@ use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::{Finding, nodes, renewal};
 use crate::health::survey::Survey;
-use crate::output::counted;
+use crate::plural::counted;
 
 /// Time for which a committed entry may wait for the state machine without a note.
 const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
@@ -94,7 +94,7 @@ fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
         found.push(Finding::problem("disk_full", message, next));
     }
     if report.integrity.damaged_batches > 0 {
-        let batches = counted(report.integrity.damaged_batches, "damaged batch", "damaged batches");
+        let batches = counted(report.integrity.damaged_batches, "damaged batch");
         let message = format!("node {node} has {batches} of records that no replica has supplied yet");
         let next = "check its disk, and start the other replicas; if none has them, its log names the offsets for `topic trim`";
         found.push(Finding::problem("damaged_records", message, next));

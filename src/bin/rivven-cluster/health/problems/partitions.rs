@@ -7,7 +7,7 @@ use rivven_cluster::partition::metadata::{Partition, TopicSpec};
 use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
 
 use super::{Finding, Severity, nodes};
-use crate::output::counted;
+use crate::plural::{counted, counted_are};
 
 /// Maximum number of partitions that a problem names.
 const NAMED_MAX: usize = 4;
@@ -61,11 +61,7 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
         found.push(Finding::problem("partitions_under_replicated", message, next));
     }
     if moving.count > 0 {
-        let message = format!(
-            "{} being moved: {}",
-            counted(moving.count, "partition is", "partitions are"),
-            moving.names()
-        );
+        let message = format!("{} being moved: {}", counted_are(moving.count, "partition"), moving.names());
         let severity = if moving.nodes.is_empty() { Severity::Note } else { Severity::Problem };
         found.push(Finding {
             severity,
@@ -135,7 +131,7 @@ impl Group<'_> {
     }
 
     fn list(&self) -> String {
-        format!("{} ({})", counted(self.count, "partition", "partitions"), self.names())
+        format!("{} ({})", counted(self.count, "partition"), self.names())
     }
 
     fn awaited(&self) -> String {

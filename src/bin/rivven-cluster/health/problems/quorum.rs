@@ -7,7 +7,7 @@ use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::{Finding, nodes};
 use crate::health::survey::Outage;
-use crate::output::counted;
+use crate::plural::counted;
 
 /// Explains why no node lists the members.
 pub fn examine_outage(outage: &Outage, found: &mut Vec<Finding>) {
@@ -61,7 +61,7 @@ pub fn without_leader(health: &ClusterHealth) -> Option<Finding> {
             format!("repeat `health`; if node {leader} still leads, check the network from here to it");
         return Some(Finding::problem("no_leader", message, next));
     }
-    let count = format!("{} of {} running", running.len(), counted(voters().count(), "voter", "voters"));
+    let count = format!("{} of {} running", running.len(), counted(voters().count(), "voter"));
     if running.len() >= needed {
         let message =
             format!("no node is elected or can commit, with {count}, so nothing can be read or written");
