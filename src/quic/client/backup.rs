@@ -30,7 +30,7 @@ impl Client {
     /// Backs up the cluster to a new file, which gets its name only when it is complete and durable.
     ///
     /// The backup has every command and every record that was acknowledged before this call, unless the cluster has
-    /// deleted it since. It needs an operator's certificate and a quorum. The client's timeout applies to each request,
+    /// deleted it since. It needs the certificate of a member or an operator, and a quorum. The client's timeout applies to each request,
     /// and to the time for which a partition may be unavailable. See `docs/operate/backup.md`.
     ///
     /// # Errors

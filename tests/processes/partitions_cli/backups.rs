@@ -62,7 +62,7 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     let (kept, _) = (fill(&nodes, "kept"), fill(&nodes, "deleted"));
     nodes.shown(&["kv", "put", "tea", "green"], 1);
     let (config, file) = (nodes.config(1), nodes.path("backup"));
-    for holder in ["client", "node-2"] {
+    for holder in ["client", "node-4"] {
         let refused =
             fails(&["backup", "--config", &config, "--operator", &nodes.path(holder), "--out", &file]);
         assert!(refused.contains("use an operator's certificate"), "{refused}");
@@ -155,6 +155,10 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
     };
     let told = back_up("30s");
     assert!(told.contains("saved cluster prod") && told.contains("3 partitions"), "{told}");
+
+    fs::remove_file(directory.join("operator.pem")).expect("it is ours");
+    let told = back_up("30s");
+    assert!(told.contains("saved cluster prod") && told.contains("3 partitions"), "a host that has joined: {told}");
 
     for ending in ["pem", "key"] {
         let operator = directory.join(format!("operator.{ending}"));

@@ -66,7 +66,8 @@ pub(super) fn send(world: &mut World, node: u64) {
     let caller = if world.draws.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
     for _ in 0..count {
         let (request, mut expected) = generator(world, node);
-        if needs_operator && caller.role() != Caller::Operator {
+        let may_export = request.is_export() && caller.role() == Caller::Node(node_id(1));
+        if needs_operator && caller.role() != Caller::Operator && !may_export {
             expected = Expected::Rejection;
         }
         let has_output = request.is_export();

@@ -82,10 +82,11 @@ impl Rank {
             | NodeRequest::VirtualNodes
             | NodeRequest::SetFactor(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
-            NodeRequest::Export(..)
-            | NodeRequest::Policy
-            | NodeRequest::ChangePolicy(_)
-            | NodeRequest::EndSessions(_) => Rank::Operator,
+            // A member receives the whole state anyway.
+            NodeRequest::Export(..) => Rank::Member,
+            NodeRequest::Policy | NodeRequest::ChangePolicy(_) | NodeRequest::EndSessions(_) => {
+                Rank::Operator
+            }
             NodeRequest::Access(query) => match query {
                 AccessQuery::OwnGrants | AccessQuery::TopicNames(_) => Rank::Client,
                 AccessQuery::Sessions(..) | AccessQuery::HasSeen(_) | AccessQuery::TokenAuthorities => {

@@ -224,7 +224,7 @@ fn extensions() -> Rows {
         NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
         NodeRequest::Priority(_) => NodeRequest::Priority(0), MEMBERS;
         NodeRequest::Enroll(_) => NodeRequest::Enroll(EnrollmentRequest::Tokens), OPERATORS;
-        NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
+        NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), MEMBERS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
         NodeRequest::ChangePolicy(_) => NodeRequest::ChangePolicy(unrestrict), OPERATORS;
         NodeRequest::EndSessions(_) => NodeRequest::EndSessions(Termination { sessions: Vec::new(), release: Release::AtExpiry }), OPERATORS;
