@@ -140,6 +140,11 @@ impl Lineage {
     pub fn continues(&self, earlier: &Lineage) -> bool {
         self.cluster == earlier.cluster && self.generation >= earlier.generation
     }
+
+    /// Returns whether this is a cluster that `--independent` has made: it has another ID, and did not begin with a bootstrap.
+    pub(crate) fn is_independent_of(&self, own: &Lineage) -> bool {
+        self.cluster != own.cluster && self.generation.seconds > 0
+    }
 }
 
 impl fmt::Display for Lineage {

@@ -21,6 +21,7 @@ pub(crate) type DescribeHost = Box<dyn Fn(&mut Vitals) + Send>;
 pub(super) struct Callers {
     waiting: SortedMap<RequestId, Waiting>,
     last_request: RequestId,
+    started: Instant,
     latencies: Latencies,
     write_began: Option<Instant>,
     duplicate_id: Option<(Instant, NodeId)>,
@@ -40,6 +41,7 @@ impl Callers {
         Callers {
             waiting: SortedMap::new(),
             last_request: RequestId::default(),
+            started: now,
             latencies: Latencies::new(now),
             write_began: None,
             duplicate_id: None,
@@ -139,6 +141,7 @@ impl Callers {
         };
         let mut vitals = Vitals {
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime: now.saturating_since(self.started),
             wall_clock: (wall != WallSeconds::UNKNOWN).then(|| wall.unix()),
             duplicate_id: recent(self.duplicate_id),
             raft_violation: recent(self.raft_violation),

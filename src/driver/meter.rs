@@ -233,6 +233,8 @@ fn export_health(health: &Health, totals: &mut Totals<'_>) {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
         gauge!("rivven_problems", "kind" => *kind).set(float(count));
     }
+    let is_independent = |problem: &Problem| matches!((problem, &health.lineage), (Problem::OtherCluster { lineage: Some(other), .. }, Some(own)) if other.is_independent_of(own));
+    gauge!("rivven_independent_cluster").set(flag(health.problems.iter().any(is_independent)));
     gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
     gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
     gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());

@@ -64,6 +64,7 @@ fn watch_follows_a_failover_a_drain_and_the_loss_of_the_quorum() {
     screen.expect("node 3 leads in term");
     lines.line();
     site.nodes.kill(3);
+    screen.expect("waiting for a node that does not answer");
     screen.expect("PROBLEM node_down: node 3");
     screen.expect("  node 3 is down");
     until("the event in JSON", || {

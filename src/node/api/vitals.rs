@@ -15,6 +15,8 @@ use crate::base::id::NodeId;
 pub struct Vitals {
     /// Version of this library.
     pub release: String,
+    /// Time since the node was started.
+    pub uptime: Duration,
     /// The wall clock, in seconds since the Unix epoch.
     pub wall_clock: Option<u64>,
     /// Commands, queries and requests for records that callers have sent to this node, per second.

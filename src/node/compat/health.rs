@@ -101,6 +101,7 @@ impl Vitals {
             .with(&self.caller_expires)
             .with(&self.duplicate_id)
             .with(&self.raft_violation)
+            .with(&self.uptime)
     }
 
     #[cfg(any(test, feature = "storage"))]
@@ -121,6 +122,7 @@ impl Vitals {
             caller_expires: fields.field(12)?,
             duplicate_id: fields.field(13)?,
             raft_violation: fields.field(14)?,
+            uptime: fields.field(15)?,
         })
     }
 }

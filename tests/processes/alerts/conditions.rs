@@ -31,6 +31,7 @@ const SYMPTOMS: &[(&str, &str, &str)] = &[
     ("NodeDown", "rivven_problems kind=suspended", "1x99"),
     ("PeerUnreachable", "rivven_has_leader", "0x99"),
     ("PeerUnreachable", "rivven_refused", "1x99"),
+    ("PeerUnreachable", "rivven_independent_cluster", "1x99"),
     ("PeerUnreachable", "rivven_address_conflicts", "1x99"),
     ("PeerUnreachable", "rivven_problems kind=unreachable", "1x99"),
     ("PeerUnreachable", "rivven_problems kind=unanswered", "1x99"),

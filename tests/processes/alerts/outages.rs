@@ -87,7 +87,7 @@ fn threats_to_the_data_raise_their_alerts() {
     site.copy(3, 5);
     site.run(3);
     for key in ["a", "b", "c", "d"] {
-        succeeded(&with_input(["kv", "put", key, "--config", &site.config(1)], &[b'x'; 850_000]));
+        succeeded(&with_input(["kv", "put", key, "-", "--config", &site.config(1)], &[b'x'; 850_000]));
     }
     site.command(1, &["snapshot"]);
     prometheus.await_firing("RivvenStateNearLimit");
@@ -99,6 +99,23 @@ fn threats_to_the_data_raise_their_alerts() {
         prometheus.await_firing(alert);
     }
     assert_eq!(site.problem(1, "duplicate_id")["node"], 3);
+}
+
+#[test]
+fn restored_copy_beside_its_cluster_raises_the_alert_for_a_split_brain() {
+    let mut site = Site::of_three();
+    let Some(prometheus) = with_learner(&mut site) else { return };
+    let backup = site.nodes.path("prod.backup");
+    site.command(1, &["backup", "--out", &backup]);
+    for host in 1..=4 {
+        site.stop(host);
+    }
+    site.restore(&backup, 5, &site.address(5), &[]);
+    for host in 1..=5 {
+        site.spawn(host);
+    }
+    prometheus.await_firing("RivvenSplitBrain");
+    assert!(site.problem(2, "other_cluster")["next"].as_str().unwrap().contains("split brain"));
 }
 
 /// Overwrites a part of the first record of `#` in a data directory.

@@ -126,8 +126,9 @@ fn changes_of_the_hosts_leave_no_alert() {
     site.restore(&backup, 5, &site.address(2), &["--independent"]);
     site.run(5);
     restart(&mut site, 4);
-    prometheus.await_quiet("testing a backup", LONGEST);
+    prometheus.await_firing("RivvenPeerUnreachable");
     site.stop(5);
+    prometheus.await_quiet("testing a backup", SCRAPED);
 
     site.nodes.kill(3);
     fs::remove_dir_all(site.path(3, "")).unwrap();

@@ -158,7 +158,10 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
 
     fs::remove_file(directory.join("operator.pem")).expect("it is ours");
     let told = back_up("30s");
-    assert!(told.contains("saved cluster prod") && told.contains("3 partitions"), "a host that has joined: {told}");
+    assert!(
+        told.contains("saved cluster prod") && told.contains("3 partitions"),
+        "a host that has joined: {told}"
+    );
 
     for ending in ["pem", "key"] {
         let operator = directory.join(format!("operator.{ending}"));

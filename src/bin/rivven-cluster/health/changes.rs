@@ -11,7 +11,7 @@ use super::text::leadership;
 use crate::members::role;
 
 /// The problems that repeat what the events about the leader and the members say.
-const IMPLIED: [&str; 4] = ["no_quorum", "no_leader", "node_down", "not_ready"];
+const IMPLIED: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", "settling"];
 
 /// What the earlier surveys have shown.
 #[derive(Default)]

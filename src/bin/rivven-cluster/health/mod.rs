@@ -1,13 +1,14 @@
 //! `health`: shows the whole cluster on one screen, once or continuously, and waits until it is as a script needs it.
 //!
 //! ```text
-//!   survey ──► problems (nodes, network, partitions, host) ──► text or json
-//!      └─────► changes, between two rounds of --watch ───────────┘
+//!   survey ──► problems ──► text or json
+//!                 └───────► changes between two rounds ──► watch ──► screen
 //! ```
 
 mod changes;
 mod json;
 mod problems;
+mod screen;
 mod survey;
 mod text;
 mod watch;

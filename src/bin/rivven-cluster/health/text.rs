@@ -13,7 +13,7 @@ use crate::plural::counted;
 
 pub const COLUMNS: usize = 100;
 const TITLES: [&str; 11] =
-    ["node", "role", "address", "state", "release", "lag", "replicas", "disk", "req/s", "p99", "can stop"];
+    ["node", "role", "address", "state", "release", "lag", "leading", "disk", "req/s", "p99", "can stop"];
 /// The column that is cut if the table is too wide, and its least width.
 const ADDRESS: usize = 2;
 const ADDRESS_WIDTH_MIN: usize = 8;

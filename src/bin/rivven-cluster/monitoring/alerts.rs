@@ -78,7 +78,7 @@ const CRITICAL: &[Alert] = &[
         name: "RivvenSplitBrain",
         conditions: &[
             "rivven_duplicate_ids_total > 0 unless rivven_duplicate_ids_total == rivven_duplicate_ids_total offset 15m",
-            "rivven_problems{kind=\"other_cluster\"} > 0",
+            "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
         ],
         lasts: "30s",
         meaning: "Two processes have the same node ID, or a second cluster with this name and CA runs.",
@@ -118,11 +118,12 @@ const WARNINGS: &[Alert] = &[
         conditions: &[
             "rivven_has_leader == 0",
             "rivven_refused == 1",
+            "rivven_independent_cluster == 1",
             "max by (job) (rivven_address_conflicts) > 0",
             "max by (job, instance) (rivven_problems{kind=~\"unreachable|unanswered|gossip_blocked\"}) > 0",
         ],
         lasts: "2m",
-        meaning: "The node cannot connect to a member, gossip with it, or join its cluster.",
+        meaning: "The node cannot connect to a member, gossip with it, or join its cluster, or it finds a test system at the address of a peer.",
         action: "Check the firewall and the addresses. `health` names the nodes and the direction.",
     },
     Alert {

@@ -179,16 +179,21 @@ impl Lineages {
         }
     }
 
-    /// Returns a node of another lineage, or a former member that still runs.
+    /// Returns a node of another lineage, or a former member that still runs. A test system hides neither.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
-        let foreign = self.foreign.iter().find(|(_, (_, until))| cx.now < *until);
-        let foreign = foreign
-            .map(|(node, (lineage, _))| Problem::OtherCluster { node: *node, lineage: Some(*lineage) });
-        foreign.or_else(|| {
+        let foreign = |is_independent: bool| {
+            let mut current = self.foreign.iter().filter(|(_, (_, until))| cx.now < *until);
+            let (node, (lineage, _)) = current.find(|(_, (lineage, _))| {
+                cx.lineage().is_some_and(|own| lineage.is_independent_of(&own)) == is_independent
+            })?;
+            Some(Problem::OtherCluster { node: *node, lineage: Some(*lineage) })
+        };
+        let former = || {
             let mut former = cx.cluster_state.loss()?.former.iter();
             let (node, _) = former.find(|(node, address)| cx.links.node_at(address) == Some(**node))?;
             Some(Problem::OtherCluster { node: *node, lineage: None })
-        })
+        };
+        foreign(false).or_else(former).or_else(|| foreign(true))
     }
 }
 

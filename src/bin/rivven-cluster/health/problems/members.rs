@@ -59,7 +59,7 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
         let next = "`check` with that node's --config; all nodes need certificates from the same CA";
         return Finding::problem("certificate_rejected", format!("node {node} runs, but {reason}"), next);
     }
-    let is_plain = reason == format!("{address} does not answer") || reason.ends_with("no answer in time");
+    let is_plain = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
     let detail = if is_plain { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
     if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {

@@ -46,6 +46,10 @@ pub fn find(survey: &Survey) -> Vec<Finding> {
             host::examine(health, survey.now, &mut found);
             quorum::examine_membership(health, &mut found);
             partitions::examine(health, &mut found);
+            if !health.is_healthy() && found.iter().all(|finding| finding.severity == Severity::Note) {
+                let message = "some members still report a node that has just returned or left";
+                found.push(Finding::problem("settling", message, "`health --wait`"));
+            }
         }
         Err(outage) => quorum::examine_outage(outage, &mut found),
     }

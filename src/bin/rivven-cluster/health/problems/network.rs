@@ -1,12 +1,16 @@
 //! Problems between nodes that run: connections that fail in one or both directions, and blocked gossip.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Problem;
-use rivven_cluster::quic::ClusterHealth;
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::{Finding, nodes};
+
+/// Time after the start of a node in which its peers dial it again, and withdraw their reports.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Link {
@@ -18,12 +22,15 @@ struct Link {
 type Broken = BTreeMap<Link, String>;
 
 pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
-    let is_down = |node: NodeId| health.members.iter().any(|it| it.node == node && it.status.is_none());
+    let was_down = |member: &MemberHealth| {
+        member.status.is_none() || member.vitals().is_some_and(|vitals| vitals.uptime < RECONNECT_TIME)
+    };
+    let is_explained = |node: NodeId| health.members.iter().any(|it| it.node == node && was_down(it));
     let mut connections = Broken::new();
     let mut gossip = Broken::new();
     for member in &health.members {
-        // A member that is down has a problem of its own.
-        for problem in member.problems.iter().filter(|problem| !problem.peer().is_some_and(is_down)) {
+        // A member that is down has a problem of its own, and the reports about it outlast its restart.
+        for problem in member.problems.iter().filter(|problem| !problem.peer().is_some_and(is_explained)) {
             if let Problem::Unreachable { node, address, reason, .. } = problem {
                 let text = if reason.contains(address.as_str()) {
                     reason.clone()

@@ -57,7 +57,10 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
     if let Some(topic) = out_of_sync.topic() {
         let message =
             format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
-        let next = format!("none once {} is ready; see `topic describe {topic}`", out_of_sync.any());
+        let next = format!(
+            "bring back {}, or wait while the replicas catch up; see `topic describe {topic}`",
+            out_of_sync.awaited()
+        );
         found.push(Finding::problem("partitions_under_replicated", message, next));
     }
     if moving.count > 0 {
@@ -136,9 +139,5 @@ impl Group<'_> {
 
     fn awaited(&self) -> String {
         if self.nodes.is_empty() { "more replicas".to_owned() } else { nodes(self.nodes.iter().copied()) }
-    }
-
-    fn any(&self) -> String {
-        if self.nodes.len() == 1 { self.awaited() } else { "each of these nodes".to_owned() }
     }
 }

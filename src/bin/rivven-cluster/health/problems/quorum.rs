@@ -15,6 +15,9 @@ pub fn examine_outage(outage: &Outage, found: &mut Vec<Finding>) {
     for (address, status) in &outage.addresses {
         match status {
             Ok(status) => found.push(outside_cluster(status)),
+            Err(reason) if reason.ends_with("does not answer") => {
+                silent.push(format!("{address} does not answer"))
+            }
             Err(reason) if reason.contains(address.as_str()) => silent.push(reason.clone()),
             Err(reason) => silent.push(format!("{address}: {reason}")),
         }

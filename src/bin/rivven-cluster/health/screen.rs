@@ -1,0 +1,70 @@
+//! Fits the view and the recent events into a terminal.
+
+use std::io;
+
+use super::problems::Finding;
+use super::survey::Survey;
+use super::text;
+use crate::clock::time_of_day;
+use crate::plural::counted;
+
+/// Most and least events on the screen. The least come before problems that do not fit.
+const EVENTS_MAX: usize = 12;
+const EVENTS_MIN: usize = 3;
+
+#[derive(Default)]
+pub struct Screen {
+    events: Vec<String>,
+    /// Time of day of the last round.
+    time: String,
+}
+
+impl Screen {
+    /// Notes a round with this timestamp, and its events.
+    pub fn add_events(&mut self, time: &str, events: &[String]) {
+        time_of_day(time).clone_into(&mut self.time);
+        self.events.extend(events.iter().map(|event| text::printable(&format!("{}  {event}", self.time))));
+        self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
+    }
+
+    /// Returns what overwrites the whole terminal. It changes no mode, so an interruption leaves the last view.
+    pub fn draw(&self, survey: &Survey, problems: &[Finding], verdict: Vec<String>) -> String {
+        let size =
+            rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
+        let rows = size.map_or(24, |size| usize::from(size.ws_row));
+        let columns = size.map_or(text::COLUMNS, |size| usize::from(size.ws_col));
+        let mut frame = "\x1b[H".to_owned();
+        for line in self.lines(survey, problems, verdict, rows - 1) {
+            // Erasing comes first, because after a full line it would remove the last character.
+            frame += &format!("\x1b[2K{}\n", text::cut(&line, columns));
+        }
+        frame + "\x1b[J"
+    }
+
+    /// Returns at most this many lines: the table, the first problems, the verdict and the last events.
+    fn lines(
+        &self,
+        survey: &Survey,
+        problems: &[Finding],
+        mut footer: Vec<String>,
+        rows: usize,
+    ) -> Vec<String> {
+        let mut lines = text::overview(survey);
+        footer.extend([String::new(), format!("events until {} UTC:", self.time)]);
+        let room = rows.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
+        for (shown, problem) in problems.iter().enumerate() {
+            let mut next = text::finding(problem);
+            let left = problems.len() - shown;
+            if shown > 0 && lines.len() + next.len() + usize::from(left > 1) > room {
+                lines.push(format!("{}: see `health`", counted(left, "more problem")));
+                break;
+            }
+            lines.append(&mut next);
+        }
+        lines.append(&mut footer);
+        let hidden = self.events.len().saturating_sub(rows.saturating_sub(lines.len()));
+        lines.extend_from_slice(&self.events[hidden..]);
+        lines.truncate(rows);
+        lines
+    }
+}
