@@ -67,8 +67,8 @@ pub enum Input {
     },
     /// The application discovered the gossip address of a member by other means.
     ///
-    /// This member sends it a join request, unless it already considers it alive. This lets two parts of a cluster
-    /// merge even if they share no seed.
+    /// This member sends it a join request, unless it already considers it alive at that address. This lets two parts of a
+    /// cluster merge even if they share no seed.
     Met {
         /// ID of the member, from its certificate.
         id: NodeId,

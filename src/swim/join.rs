@@ -84,9 +84,12 @@ impl Swim {
         }
     }
 
-    /// Sends a join request to a member that the application has discovered, unless it is considered alive.
+    /// Sends a join request to a member that the application has discovered, unless it is considered alive at that address.
+    ///
+    /// Another address may be that of a clone without seeds, which would otherwise never be detected.
     pub(super) fn met(&mut self, id: NodeId, address: SocketAddr) {
-        let is_live = self.table.find(id).is_some_and(|place| self.table.entry(place).state.is_live());
+        let is_live =
+            self.member(id).is_some_and(|member| member.state.is_live() && member.record.address == address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
         if id == self.config.id || is_live || is_leaving || self.is_asking_to_join(id) {
             return;
