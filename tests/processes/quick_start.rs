@@ -30,8 +30,11 @@ fn quick_start_prints_what_the_manual_shows() {
     );
 }
 
-/// Leaves out the log index, and which of the voters leads.
+/// Leaves out the figures, which of the voters leads, and a note on the disk of this host.
 fn stable_words(text: &str) -> Vec<&str> {
-    let words = text.split_whitespace().filter(|word| word.parse::<u64>().is_err());
+    let paragraphs = text.split("\n\n").filter(|paragraph| !paragraph.starts_with("NOTE disk_filling"));
+    let is_figure = |word: &str| word == "-" || word.starts_with(|first: char| first.is_ascii_digit());
+    let words =
+        paragraphs.flat_map(str::split_whitespace).filter(|word| !is_figure(word) || word.contains(':'));
     words.map(|word| if word == "leader" { "voter" } else { word }).collect()
 }

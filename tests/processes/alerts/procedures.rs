@@ -126,6 +126,7 @@ fn changes_of_the_hosts_leave_no_alert() {
     site.restore(&backup, 5, &site.address(2), &["--independent"]);
     site.run(5);
     restart(&mut site, 4);
+    // The warning takes longer to fire than the critical alert for a split brain would.
     prometheus.await_firing("RivvenPeerUnreachable");
     site.stop(5);
     prometheus.await_quiet("testing a backup", SCRAPED);

@@ -46,8 +46,8 @@ fn shortened(rules: &str) -> String {
         if !line.contains("expr: ") && !line.contains("for: ") {
             return line.to_owned();
         }
-        // The step of a subquery must stay below its range.
-        let line = line.replace(":1m]", ":3s]");
+        // The step of a subquery must stay below its range, and a window of 2 min keeps its ratio to a `for` of 5 min.
+        let line = line.replace(":1m]", ":3s]").replace("[2m]", "[24s]");
         line.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric()).map(shorten).collect()
     };
     rules.split_inclusive('\n').map(line).collect()

@@ -181,7 +181,8 @@ const WARNINGS: &[Alert] = &[
     },
     Alert {
         name: "RivvenPeersTurnedAway",
-        conditions: &["rate(rivven_turned_away_total{reason!~\"full|crowd\"}[5m]) > 0.1"],
+        // The window is shorter than `lasts`, so that one burst, as during a replacement, raises nothing.
+        conditions: &["rate(rivven_turned_away_total{reason!~\"full|crowd\"}[2m]) > 0.1"],
         lasts: "5m",
         meaning: "The node rejects connections.",
         action: "The node's log names the addresses and the reasons. A common cause is a client with an old certificate.",
@@ -189,8 +190,8 @@ const WARNINGS: &[Alert] = &[
     Alert {
         name: "RivvenOverloaded",
         conditions: &[
-            "rate(rivven_answers_dropped_total[5m]) > 0",
-            "rate(rivven_turned_away_total{reason=~\"full|crowd\"}[5m]) > 0",
+            "rate(rivven_answers_dropped_total[2m]) > 0",
+            "rate(rivven_turned_away_total{reason=~\"full|crowd\"}[2m]) > 0",
             "rivven_member_health >= 4",
         ],
         lasts: "5m",
