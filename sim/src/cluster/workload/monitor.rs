@@ -20,7 +20,7 @@ pub(super) async fn poll_health(actor: Actor) {
             }
             let began = actor.moment().now;
             if let Ok(health) = actor.call(client.cluster_health()).await {
-                actor.report(WorkloadEvent::Health { began, health });
+                actor.report(WorkloadEvent::Health { began, health: Box::new(health) });
             }
         }
     };

@@ -88,7 +88,7 @@ pub(crate) enum WorkloadEvent {
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
     Health {
         began: u64,
-        health: ClusterHealth,
+        health: Box<ClusterHealth>,
     },
     Exempt(Exemption),
     /// The fault with this ID had an effect.
@@ -137,7 +137,7 @@ impl WorkloadEvent {
             WorkloadEvent::Called(report) => checkers.called(report),
             WorkloadEvent::Claimed(claim) => checkers.claimed(claim),
             WorkloadEvent::Suspends(begins) => checkers.suspends(begins),
-            WorkloadEvent::Health { began, health } => checkers.reports_health(began, health),
+            WorkloadEvent::Health { began, health } => checkers.reports_health(began, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::Effect(id, kind) => {
                 if kind.is_procedure() {

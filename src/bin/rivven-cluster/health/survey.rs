@@ -92,10 +92,10 @@ impl Surveyor {
         for address in self.addresses.clone() {
             let client = self.client.clone();
             asked.spawn(async move {
-                let status = client.status(&address).await.map_err(|error| match error {
-                    ClientError::Unavailable(reason) | ClientError::Unknown(reason) => reason,
-                    other => other.to_string(),
-                });
+                let status = match client.status(&address).await {
+                    Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => Err(reason),
+                    result => result.map_err(|error| error.to_string()),
+                };
                 (address, status)
             });
         }

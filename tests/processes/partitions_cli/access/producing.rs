@@ -22,7 +22,7 @@ fn producer_only_appends_also_after_a_restart_from_a_snapshot() {
         assert_eq!(site.allows("shop.client", "access show").trim(), grants);
         assert!(site.allows("node", "access list").starts_with(grants));
         fed(&["produce", "orders", "--config", &file], "tea\n");
-        let other = with_input(&["produce", "orders-secret", "--config", &file], b"tea\n");
+        let other = with_input(["produce", "orders-secret", "--config", &file], b"tea\n");
         assert!(text(&other.stderr).contains("may not write topic"), "{}", text(&other.stderr));
         for line in [
             "topic delete orders",
@@ -51,6 +51,6 @@ fn producer_only_appends_also_after_a_restart_from_a_snapshot() {
     assert_eq!(site.allows("node", "consume orders").lines().count(), 2);
 
     site.allows("node", "access withdraw shop.client --produce topic=orders");
-    let withdrawn = with_input(&["produce", "orders", "--config", &file], b"tea\n");
+    let withdrawn = with_input(["produce", "orders", "--config", &file], b"tea\n");
     assert!(text(&withdrawn.stderr).contains("may not write topic"), "{}", text(&withdrawn.stderr));
 }

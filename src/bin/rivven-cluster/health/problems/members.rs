@@ -126,6 +126,7 @@ fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
 }
 
 /// Names a problem that a node has diagnosed. Those of the network and the membership are merged elsewhere.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other problem has its advice in its message")]
 fn reported(node: NodeId, problem: &Problem) -> Option<Finding> {
     let text = problem.to_string();
     let (cause, advice) = text.split_once("; ").unwrap_or((&text, "read its log"));

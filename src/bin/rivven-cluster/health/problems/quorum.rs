@@ -121,7 +121,7 @@ fn pending(join: &PendingJoin) -> Finding {
         JoinStage::Certificate => format!("`token sign --authority DIR`, or `member cancel {node}`"),
         JoinStage::Start => format!("`run` on its host, or `member cancel {node}`"),
         JoinStage::Replicas => "wait; `plan show` has the progress".to_owned(),
-        _ => "wait until the former member has been silent for 30 s".to_owned(),
+        JoinStage::Retirement | _ => "wait until the former member has been silent for 30 s".to_owned(),
     };
     Finding::note("pending_join", join.to_string(), next).about(node)
 }
