@@ -1,6 +1,7 @@
 //! `inspect` and `verify`: commands for the data directory of a stopped node, and for a backup.
 
-use std::io::BufReader;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use rivven_cluster::driver::backup::{Backup, check_restored};
@@ -237,9 +238,14 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Opens the file of `--from`.
+pub fn input(from: &Path) -> io::Result<Box<dyn Read>> {
+    Ok(if from == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(from)?) })
+}
+
 /// Reads a backup as `restore` would, but writes nothing.
 fn verify_backup(from: &Path) -> Result<(), Failure> {
-    let backup = Backup::read(BufReader::new(crate::restore::input(from)?))?;
+    let backup = Backup::read(BufReader::new(input(from)?))?;
     let Owner { cluster, node } = backup.owner().clone();
     let (recovery, gaps) = backup.preview()?;
     for gap in &gaps {

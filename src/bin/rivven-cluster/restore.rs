@@ -1,7 +1,6 @@
 //! `restore`: makes a node, or only its data directory, from a backup.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{BufReader, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +15,7 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::system_entropy;
 
 use crate::confirm::is_confirmed;
+use crate::offline::input;
 use crate::output::Failure;
 use crate::recover::{NEXT, explain};
 use crate::{file, join, values};
@@ -242,11 +242,6 @@ fn check_target(
         check_vacant(&SystemFolder::look(data_dir)?)?;
     }
     Ok(())
-}
-
-/// Opens the file of `--from`.
-pub fn input(from: &Path) -> io::Result<Box<dyn Read>> {
-    Ok(if from == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(from)?) })
 }
 
 impl Options {

@@ -14,7 +14,7 @@ const SUFFIXES: [&str; 9] = ["begun", "client", "html", "key", "operator", "pem"
 /// First words of the dotted names that are Rust expressions or settings of Kafka.
 const PREFIXES: [&str; 2] = ["context", "min"];
 /// Names from X.509, other projects and the tutorial.
-const FOREIGN_NAMES: [&str; 9] = [
+const FOREIGN_NAMES: [&str; 11] = [
     "Stock",
     "block_in_place",
     "clientAuth",
@@ -22,7 +22,9 @@ const FOREIGN_NAMES: [&str; 9] = [
     "install_default",
     "keyCertSign",
     "keyUsage",
+    "run_upkeep",
     "serverAuth",
+    "set_buckets",
     "skip_deserializing",
 ];
 

@@ -42,13 +42,13 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
     let reason =
         reason.strip_prefix("it does not answer (").and_then(|it| it.strip_suffix(')')).unwrap_or(reason);
     if reason.contains("its certificate has expired") {
-        let message =
-            format!("node {node} runs, but its certificate has expired or is not valid yet ({reason})");
+        let message = format!(
+            "node {node} runs, but its certificate has expired, or is not valid yet by the clock of this host"
+        );
         return Finding::problem("certificate_expired", message, renewal(node));
     }
     if reason.contains("our certificate has expired") && survey.own_expiry.is_none_or(|at| at > survey.now) {
-        let message =
-            format!("node {node} takes a valid certificate for expired, so its clock is wrong ({reason})");
+        let message = format!("node {node} takes a valid certificate for expired, so its clock is wrong");
         return Finding::problem(
             "clock_skew",
             message,
@@ -78,19 +78,23 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
         message += &format!(", although it has just been connected to {}", nodes(connected));
         "repeat `health`; if this stays, check the network and the firewall from here to that address"
     } else if health.leader.is_some() {
-        "read its log, and `run` on its host; if it runs, check its network; if its disk is lost, `token create`, and `join` there"
+        "read its log, and start it with `run`; if it runs, check its network; if its disk is lost, `token create`, and `join` there"
     } else {
-        "read its log, and `run` on its host; if it runs, check its network"
+        "read its log, and start it with `run`; if it runs, check its network"
     };
     Finding::problem("node_down", message, next)
 }
 
 /// Names the conditions of [`Health::alarms`], and the like.
 fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
-    if report.vitals.as_ref().is_some_and(|vitals| vitals.is_disk_full) {
-        let message = format!("the disk of node {node} is full, so it accepts only deletions");
-        let next =
-            "free at least 80 MiB there, or `topic trim`, `topic delete` or `kv delete`; it needs no restart";
+    if let Some(vitals) = report.vitals.as_ref().filter(|vitals| vitals.is_disk_full) {
+        let free = vitals
+            .disk_free_bytes
+            .map(|bytes| format!(" ({} MiB are left)", bytes >> 20))
+            .unwrap_or_default();
+        let message =
+            format!("the disk of node {node} is down to its reserve{free}, so it accepts only deletions");
+        let next = "free at least 80 MiB there, or delete data from the whole cluster, as with `topic trim`; it needs no restart";
         found.push(Finding::problem("disk_full", message, next));
     }
     if report.integrity.damaged_batches > 0 {

@@ -53,7 +53,7 @@ pub fn find(survey: &Survey) -> Vec<Finding> {
         }
         Err(outage) => quorum::examine_outage(outage, &mut found),
     }
-    found.sort_by_key(|finding| finding.severity);
+    found.sort_by_key(|finding| (finding.severity, finding.is_consequence()));
     found
 }
 
@@ -64,6 +64,11 @@ impl Finding {
 
     fn note(kind: &'static str, message: impl Into<String>, next: impl Into<String>) -> Finding {
         Finding { severity: Severity::Note, ..Finding::problem(kind, message, next) }
+    }
+
+    /// Returns whether another problem is usually the cause of this one.
+    fn is_consequence(&self) -> bool {
+        matches!(self.kind, "follower_behind" | "not_ready") || self.kind.starts_with("partitions_")
     }
 
     fn about(self, node: NodeId) -> Finding {
@@ -80,6 +85,6 @@ fn nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
 /// Returns the command that gives a node a new certificate.
 fn renewal(node: NodeId) -> String {
     format!(
-        "`access issue node-{node} --ttl 1y` with that node's --config and the CA key; it needs no restart"
+        "on its host, `access issue node-{node} --ttl 1y --authority DIR`, where DIR has the CA key; it needs no restart"
     )
 }

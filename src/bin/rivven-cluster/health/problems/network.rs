@@ -84,7 +84,7 @@ fn take_worst(broken: &mut Broken) -> Option<(NodeId, String)> {
     if let Some(detail) = outbound.values().next() {
         parts.push(format!("from node {worst} to {} ({detail})", nodes(outbound.keys().map(|link| link.to))));
     }
-    Some((worst, parts.join(", or ")))
+    Some((worst, parts.join(", nor ")))
 }
 
 #[cfg(test)]

@@ -58,8 +58,7 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
         let message =
             format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
         let next = format!(
-            "bring back {}, or wait while the replicas catch up; see `topic describe {topic}`",
-            out_of_sync.awaited()
+            "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
         );
         found.push(Finding::problem("partitions_under_replicated", message, next));
     }
