@@ -88,14 +88,16 @@ impl Swim {
     ///
     /// Another address may be that of a clone without seeds, which would otherwise never be detected.
     pub(super) fn met(&mut self, id: NodeId, address: SocketAddr) {
-        let is_live =
-            self.member(id).is_some_and(|member| member.state.is_live() && member.record.address == address);
+        let live_at =
+            self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
-        if id == self.config.id || is_live || is_leaving || self.is_asking_to_join(id) {
+        if id == self.config.id || live_at == Some(address) || is_leaving || self.is_asking_to_join(id) {
             return;
         }
+        // With the ID, the transport would use its connection to the other address.
+        let id = if live_at.is_some() { None } else { Some(id) };
         let card = self.own_card();
-        self.ask(Target { id: Some(id), address }, Purpose::Join, Question::Join(card));
+        self.ask(Target { id, address }, Purpose::Join, Question::Join(card));
     }
 
     fn own_card(&self) -> Card {
