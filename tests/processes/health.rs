@@ -89,6 +89,29 @@ fn watch_follows_a_failover_a_drain_and_the_loss_of_the_quorum() {
 }
 
 #[test]
+fn replacement_that_cannot_finish_gets_its_remedy() {
+    let mut site = Site::of_three();
+    site.command(1, &["topic", "create", "solo", "--partitions", "3", "--replicas", "1"]);
+    site.nodes.kill(3);
+    fs::remove_dir_all(site.path(3, "")).unwrap();
+    site.join_with(3, &[]);
+    site.spawn(3);
+    let has_both = |health: &Value| health["members"].as_array().is_some_and(|members| members.len() == 4);
+    let problems = until_json(&["health"], &site.config(1), has_both)["problems"].to_string();
+    assert!(problems.contains("`member remove 3`") && !problems.contains("address_conflict"), "{problems}");
+    let next = site.problem(1, "partitions_leaderless")["next"].to_string();
+    assert!(next.contains("`topic delete solo`") && !next.contains("elect"), "{next}");
+
+    for host in 1..=3 {
+        site.nodes.kill(host);
+    }
+    let (_, outage) = health(&site, 1, &["--timeout", "1"]);
+    assert!(outage.contains("no_answer"), "{outage}");
+    let outage = until_json(&["health", "--timeout", "1"], &site.config(1), |it| it["healthy"] == false);
+    assert!(outage.get("under_replicated_partitions").is_none(), "{outage}");
+}
+
+#[test]
 fn histograms_count_each_request_but_no_watch() {
     let (mut site, _) = Site::init();
     site.run(1);

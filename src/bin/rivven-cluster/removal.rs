@@ -47,10 +47,14 @@ fn losses(node: NodeId, stays: impl Fn(NodeId) -> bool, metadata: &Metadata) -> 
         topics.entry(topic).or_default().push(number.to_string());
     }
     let describe = |(topic, numbers): (&str, Vec<String>)| {
+        let outlook = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
+            format!("until you give up their records with `topic elect {topic} --unsafe`")
+        } else {
+            "for good, because the topic has no other replica".to_owned()
+        };
         format!(
             "no member but node {node} has a complete copy of these partitions of topic {topic:?}: {}. Without it, they have \
-             no leader until you give up their records with `topic elect {topic} --unsafe`. To keep them, run `node drain \
-             {node}` while the node runs",
+             no leader {outlook}. To keep them, run `node drain {node}` while the node runs",
             numbers.join(", ")
         )
     };

@@ -98,7 +98,6 @@ fn threats_to_the_data_raise_their_alerts() {
     for alert in ["RivvenDataLost", "RivvenSplitBrain"] {
         prometheus.await_firing(alert);
     }
-    assert_eq!(site.problem(1, "duplicate_id")["node"], 3);
 }
 
 #[test]

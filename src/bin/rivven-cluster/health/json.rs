@@ -8,9 +8,17 @@ use serde::Serialize;
 use super::problems::Finding;
 use super::survey::{Placement, State, Survey};
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 pub struct Report<'a> {
     healthy: bool,
+    /// Missing if no member answers, so that a script does not read "no bad partitions" into that.
+    #[serde(flatten)]
+    cluster: Option<Cluster<'a>>,
+    problems: &'a [Finding],
+}
+
+#[derive(Serialize)]
+struct Cluster<'a> {
     leader: Option<NodeId>,
     tolerated_failures: usize,
     members: Vec<Member<'a>>,
@@ -19,7 +27,6 @@ pub struct Report<'a> {
     leaderless_partitions: usize,
     under_replicated_partitions: usize,
     crowded_partitions: &'a [CrowdedPartition],
-    problems: &'a [Finding],
 }
 
 #[derive(Serialize)]
@@ -49,9 +56,18 @@ pub struct ProblemJson {
 
 impl<'a> Report<'a> {
     pub fn new(survey: &'a Survey, problems: &'a [Finding]) -> Report<'a> {
-        let Ok(health) = &survey.health else { return Report { problems, ..Report::default() } };
+        let health = survey.health.as_ref().ok();
         Report {
-            healthy: health.is_healthy(),
+            healthy: health.is_some_and(ClusterHealth::is_healthy),
+            cluster: health.map(Cluster::new),
+            problems,
+        }
+    }
+}
+
+impl<'a> Cluster<'a> {
+    fn new(health: &'a ClusterHealth) -> Cluster<'a> {
+        Cluster {
             leader: health.leader,
             tolerated_failures: health.tolerated_failures,
             members: health.members.iter().map(|member| Member::new(health, member)).collect(),
@@ -60,7 +76,6 @@ impl<'a> Report<'a> {
             leaderless_partitions: health.leaderless,
             under_replicated_partitions: health.under_replicated,
             crowded_partitions: &health.crowded,
-            problems,
         }
     }
 }

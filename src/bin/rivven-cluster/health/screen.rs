@@ -32,7 +32,7 @@ impl Screen {
         let size =
             rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
         let rows = size.map_or(24, |size| usize::from(size.ws_row));
-        let columns = size.map_or(text::COLUMNS, |size| usize::from(size.ws_col));
+        let columns = size.map_or(text::columns(), |size| usize::from(size.ws_col));
         let mut frame = "\x1b[H".to_owned();
         for line in self.lines(survey, problems, verdict, rows - 1) {
             // Erasing comes first, because after a full line it would remove the last character.

@@ -1,4 +1,4 @@
-//! Lays a survey out as lines of at most 100 columns.
+//! Lays a survey out as lines of at most 100 columns, or fewer on a narrow terminal.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use super::problems::{Finding, Severity};
 use super::survey::{Placement, State, Survey};
 use crate::plural::counted;
 
-pub const COLUMNS: usize = 100;
+const COLUMNS_MAX: usize = 100;
+const COLUMNS_MIN: usize = 40;
 const TITLES: [&str; 11] =
     ["node", "role", "address", "state", "release", "lag", "leading", "disk", "req/s", "p99", "can stop"];
 /// The column that is cut if the table is too wide, and its least width.
@@ -21,6 +22,14 @@ const ADDRESS_WIDTH_MIN: usize = 8;
 const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
 const GAP: &str = "  ";
 const UNKNOWN: &str = "-";
+
+/// Returns the width of the view.
+pub fn columns() -> usize {
+    match rustix::termios::tcgetwinsize(std::io::stdout()) {
+        Ok(size) if size.ws_col > 0 => usize::from(size.ws_col).clamp(COLUMNS_MIN, COLUMNS_MAX),
+        Ok(_) | Err(_) => COLUMNS_MAX,
+    }
+}
 
 /// Returns the whole view. Its last line is the verdict.
 pub fn view(survey: &Survey, problems: &[Finding]) -> Vec<String> {
@@ -63,7 +72,16 @@ pub fn verdict(survey: &Survey) -> Vec<String> {
     {
         tolerates += &format!("; node {node} cannot stop, because {obstacle}");
     }
-    let mut lines = wrap(&tolerates, GAP);
+    let mut lines = Vec::new();
+    let ClusterHealth { leaderless, under_replicated, .. } = health;
+    if leaderless + under_replicated > 0 {
+        let racks = if health.crowded.is_empty() { "" } else { ", or in too few racks" };
+        let text = format!(
+            "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks}"
+        );
+        lines.extend(wrap(&text, GAP));
+    }
+    lines.extend(wrap(&tolerates, GAP));
     lines.push(format!("healthy: {}", yes(health.is_healthy())));
     lines
 }
@@ -101,7 +119,7 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     let mut widths: [usize; TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let total = widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1);
-    widths[ADDRESS] = widths[ADDRESS].saturating_sub(total.saturating_sub(COLUMNS)).max(ADDRESS_WIDTH_MIN);
+    widths[ADDRESS] = widths[ADDRESS].saturating_sub(total.saturating_sub(columns())).max(ADDRESS_WIDTH_MIN);
     let line = |row: &[String; TITLES.len()]| {
         let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
             let cell = cut(cell, width);
@@ -183,13 +201,17 @@ pub fn printable(text: &str) -> String {
 
 /// Breaks a text into lines, and indents all but the first. A command in backquotes stays on one line if it can.
 pub fn wrap(text: &str, indent: &str) -> Vec<String> {
+    wrap_at(columns(), text, indent)
+}
+
+fn wrap_at(columns: usize, text: &str, indent: &str) -> Vec<String> {
     let text = printable(text);
     let mut rest: Vec<char> = text.chars().collect();
     let mut lines = Vec::new();
-    while rest.len() > COLUMNS {
+    while rest.len() > columns {
         let is_quoted = |at: usize| rest[..at].iter().filter(|letter| **letter == '`').count() % 2 == 1;
-        let spaces = || (indent.len() + 1..=COLUMNS).rev().filter(|at| rest[*at] == ' ');
-        let end = spaces().find(|at| !is_quoted(*at)).or_else(|| spaces().next()).unwrap_or(COLUMNS);
+        let spaces = || (indent.len() + 1..=columns).rev().filter(|at| rest[*at] == ' ');
+        let end = spaces().find(|at| !is_quoted(*at)).or_else(|| spaces().next()).unwrap_or(columns);
         lines.push(rest[..end].iter().collect());
         rest =
             indent.chars().chain(rest[end..].iter().copied().skip_while(|letter| *letter == ' ')).collect();
@@ -205,10 +227,10 @@ mod tests {
     #[test]
     fn wrapping_keeps_a_command_together_and_escapes_control_characters() {
         let first = "x".repeat(90);
-        let lines = wrap(&format!("{first} `member cancel 4` \x1b[2J"), GAP);
+        let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), GAP);
         assert_eq!(lines, [&first, "  `member cancel 4` \\u{1b}[2J"]);
         let lengths: Vec<usize> =
-            wrap(&"ü".repeat(250), GAP).iter().map(|line| line.chars().count()).collect();
+            wrap_at(100, &"ü".repeat(250), GAP).iter().map(|line| line.chars().count()).collect();
         assert_eq!(lengths, [100, 100, 54]);
     }
 

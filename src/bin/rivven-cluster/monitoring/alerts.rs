@@ -82,7 +82,7 @@ const CRITICAL: &[Alert] = &[
         ],
         lasts: "30s",
         meaning: "Two processes have the same node ID, or a second cluster with this name and CA runs.",
-        action: "Stop the process or the cluster that you do not want, immediately. `health` names it.",
+        action: "Stop the process or the cluster that you do not want, immediately. The node's log names it.",
     },
     Alert {
         name: "RivvenStateMachineFaulty",

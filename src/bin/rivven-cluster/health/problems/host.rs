@@ -36,7 +36,7 @@ pub fn examine(health: &ClusterHealth, now: u64, found: &mut Vec<Finding>) {
             let message = format!(
                 "within the last 15 minutes, a message of node {peer} has shown to node {node} that one of them lost acknowledged entries"
             );
-            let next = "find the disk that reverted to an older state; `member remove` its node, and `join` it again";
+            let next = "stop any copy of these nodes; if a disk has reverted to an older state, `member remove` its node, and `join` it again";
             found.push(Finding::note("data_lost", message, next).about(node));
         }
         if let Some(percent @ DISK_NOTICE..) = disk_percent(vitals)

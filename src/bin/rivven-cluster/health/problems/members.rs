@@ -6,7 +6,7 @@ use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::{Finding, nodes, renewal};
+use super::{Finding, nodes, renewal, stuck_replacement};
 use crate::health::survey::Survey;
 use crate::plural::counted;
 
@@ -63,11 +63,8 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
     let detail = if is_plain { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
     if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
-        return Finding::problem(
-            "node_down",
-            message,
-            format!("wait until node {} has replaced it", join.node),
-        );
+        let wait = || format!("wait until node {} has replaced it", join.node);
+        return Finding::problem("node_down", message, stuck_replacement(health, node).unwrap_or_else(wait));
     }
     let reaches = |other: &&MemberHealth| {
         let mut peers = other.status.iter().flat_map(|status| &status.peers);

@@ -9,6 +9,7 @@ mod partitions;
 mod quorum;
 
 use rivven_cluster::id::NodeId;
+use rivven_cluster::quic::ClusterHealth;
 use serde::Serialize;
 
 use super::survey::Survey;
@@ -80,6 +81,15 @@ impl Finding {
 fn nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(|node| node.to_string()).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
+}
+
+/// Returns the next step if a member that is being replaced has the only complete copy of a partition, so that it stays.
+fn stuck_replacement(health: &ClusterHealth, former: NodeId) -> Option<String> {
+    let is_member = |node| health.members.iter().any(|member| member.node == node);
+    let (topic, number) = health.metadata.as_ref()?.partitions_lost_with(former, is_member).next()?;
+    Some(format!(
+        "node {former} has the only complete copy of {topic}/{number}: start it on its old disk, or give that up with `member remove {former}`"
+    ))
 }
 
 /// Returns the command that gives a node a new certificate.

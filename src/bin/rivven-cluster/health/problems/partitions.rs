@@ -42,10 +42,21 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
     if let Some(topic) = leaderless.topic() {
         let message =
             format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
-        let next = format!(
-            "bring back {}. Only if that is lost for good, `topic elect {topic} --unsafe`, which loses records",
-            leaderless.awaited()
-        );
+        let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
+            format!("`topic elect {topic} --unsafe`, which loses records")
+        } else {
+            format!(
+                "save the other partitions with `consume`, and run `topic delete {topic}`, because it has no other replica"
+            )
+        };
+        let can_return = |node: &NodeId| {
+            health.suspended.contains(node) || health.members.iter().any(|member| member.node == *node)
+        };
+        let next = if leaderless.nodes.iter().any(can_return) {
+            format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.awaited())
+        } else {
+            format!("a removed node cannot return, so {last_resort}")
+        };
         found.push(Finding::problem("partitions_leaderless", message, next));
     }
     if let Some(topic) = rejecting.topic() {

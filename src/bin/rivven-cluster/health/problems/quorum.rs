@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use rivven_cluster::directory::AddressConflict;
+use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{JoinStage, LinkState, Part, PendingJoin, RaftStatus, Status};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::{Finding, nodes};
+use super::{Finding, nodes, stuck_replacement};
 use crate::health::survey::Outage;
 use crate::plural::counted;
 
@@ -100,9 +102,13 @@ pub fn examine_membership(health: &ClusterHealth, found: &mut Vec<Finding>) {
             "`run` on its host, so that it is readmitted; if it is lost, `token create`, and `join` there";
         found.push(Finding::problem("suspended", message, next).about(node));
     }
-    found.extend(health.pending_joins.iter().map(pending));
+    found.extend(health.pending_joins.iter().map(|join| pending(health, join)));
     let machines = health.members.iter().filter_map(|member| member.machine.as_ref());
-    let conflicts = machines.flat_map(|machine| &machine.address_conflicts).map(ToString::to_string);
+    // A replacement takes the address of its predecessor.
+    let is_replaced = |node: &NodeId| health.pending_joins.iter().any(|join| join.replaces.contains(node));
+    let is_intended = |conflict: &AddressConflict| matches!(conflict, AddressConflict::Shared { first, second, .. } if is_replaced(first) || is_replaced(second));
+    let conflicts = machines.flat_map(|machine| &machine.address_conflicts);
+    let conflicts = conflicts.filter(|conflict| !is_intended(conflict)).map(ToString::to_string);
     for conflict in conflicts.collect::<BTreeSet<_>>() {
         found.push(Finding::note("address_conflict", conflict, "edit that node's file, and restart it"));
     }
@@ -115,9 +121,15 @@ pub fn examine_membership(health: &ClusterHealth, found: &mut Vec<Finding>) {
     }
 }
 
-fn pending(join: &PendingJoin) -> Finding {
+fn pending(health: &ClusterHealth, join: &PendingJoin) -> Finding {
     let node = join.node;
     let next = match join.stage {
+        JoinStage::Retirement
+            if let Some(next) =
+                join.replaces.iter().find_map(|former| stuck_replacement(health, *former)) =>
+        {
+            next
+        }
         JoinStage::Certificate => format!("`token sign --authority DIR`, or `member cancel {node}`"),
         JoinStage::Start => format!("`run` on its host, or `member cancel {node}`"),
         JoinStage::Replicas => "wait; `plan show` has the progress".to_owned(),
