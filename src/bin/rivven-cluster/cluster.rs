@@ -60,15 +60,17 @@ impl Cluster {
 
     /// Starts nodes of any build, like [`Cluster::start`]. `program` is the path of its executable.
     pub async fn start_program(program: &Path, place: &Path, more: &str) -> Result<Cluster, Failure> {
-        Cluster::start_under(Vec::new(), program, place, more).await
+        Cluster::start_under(Vec::new(), program, place, &|_| more.to_owned()).await
     }
 
     /// Starts nodes like [`Cluster::start_program`], through a command that runs them in its own process.
+    ///
+    /// `more` gets the address of each node.
     pub async fn start_under(
         wrapper: Vec<OsString>,
         program: &Path,
         place: &Path,
-        more: &str,
+        more: &dyn Fn(&PeerName) -> String,
     ) -> Result<Cluster, Failure> {
         let folder = tempfile::Builder::new().prefix("rivven-").tempdir_in(place)?;
         let authority = Authority::generate(CLUSTER)?;
@@ -90,7 +92,7 @@ impl Cluster {
         for node in NODES {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.folder.path(), &format!("node-{node}"))?;
-            fs::write(cluster.config_path(node), cluster.config(node) + more)?;
+            fs::write(cluster.config_path(node), cluster.config(node) + &more(&cluster.names[&node]))?;
             cluster.restart(node).await?;
         }
         Ok(cluster)

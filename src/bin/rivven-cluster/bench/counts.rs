@@ -10,11 +10,13 @@
 //! - The counts of callgrind include what follows a burst: announcing the commit index, delayed acknowledgements, and
 //!   the timers of idle nodes. With one client, that is a large part.
 //! - The nodes have 100 keys, take no snapshots and do not scrub. The counts show neither that work nor cache misses.
+//! - The nodes record their metrics, as in production, but nothing scrapes them.
 
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use rivven_cluster::id::PeerName;
 use serde::Serialize;
 
 use super::counters::{Callgrind, Perf};
@@ -117,7 +119,10 @@ impl Tools {
         let mut rows = vec![Counts::default(); options.rows().len()];
         for callgrind in self.has_perf.then_some(None).into_iter().chain(self.callgrind.iter().map(Some)) {
             let (wrapper, timers) = callgrind.map(|tool| (tool.wrapper(), SLOW_TIMERS)).unwrap_or_default();
-            let config = format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}");
+            // The metrics use TCP, so they can have the port of the node.
+            let config = |address: &PeerName| {
+                format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
+            };
             let mut cluster = Cluster::start_under(wrapper, program, place, &config).await?;
             // The processes are stopped even after a failure.
             let result = count_rows(&mut cluster, callgrind, options, &mut rows).await;
