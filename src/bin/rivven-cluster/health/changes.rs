@@ -42,7 +42,8 @@ impl Changes {
                 None => events.clear(),
             }
         }
-        self.note_problems(problems, &mut events);
+        let has_leader = survey.health.as_ref().is_ok_and(|health| health.leader.is_some());
+        self.note_problems(problems, has_leader, &mut events);
         events
     }
 
@@ -75,12 +76,16 @@ impl Changes {
         events.extend(earlier.keys().map(|node| format!("node {node} is no longer a member")));
     }
 
-    fn note_problems(&mut self, problems: &[Finding], events: &mut Vec<String>) {
+    /// Without a leader, most problems are invisible, so none counts as ended.
+    fn note_problems(&mut self, problems: &[Finding], has_leader: bool, events: &mut Vec<String>) {
         let listed = || problems.iter().filter(|problem| !IMPLIED.contains(&problem.kind));
-        let now: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
+        let mut now: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
         if let Some(before) = &self.problems {
             for problem in listed().filter(|problem| !before.contains(&(problem.kind, problem.node))) {
                 events.push(format!("{}: {}", problem.kind, problem.message));
+            }
+            if !has_leader {
+                now.extend(before);
             }
             for (kind, node) in before.difference(&now) {
                 events.push(match node {

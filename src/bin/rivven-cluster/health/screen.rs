@@ -56,7 +56,7 @@ impl Screen {
             let mut next = text::finding(problem);
             let left = problems.len() - shown;
             if shown > 0 && lines.len() + next.len() + usize::from(left > 1) > room {
-                lines.push(format!("{}: see `health`", counted(left, "more problem")));
+                lines.push(format!("{}: see `health`", counted(left, "more finding")));
                 break;
             }
             lines.append(&mut next);

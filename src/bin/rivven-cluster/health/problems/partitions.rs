@@ -39,6 +39,9 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
         }
     }
     let Groups { leaderless, rejecting, out_of_sync, moving, short } = groups;
+    let can_return = |node: &NodeId| {
+        health.suspended.contains(node) || health.members.iter().any(|member| member.node == *node)
+    };
     if let Some(topic) = leaderless.topic() {
         let message =
             format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
@@ -46,11 +49,8 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
             format!("`topic elect {topic} --unsafe`, which loses records")
         } else {
             format!(
-                "save the other partitions with `consume`, and run `topic delete {topic}`, because it has no other replica"
+                "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
             )
-        };
-        let can_return = |node: &NodeId| {
-            health.suspended.contains(node) || health.members.iter().any(|member| member.node == *node)
         };
         let next = if leaderless.nodes.iter().any(can_return) {
             format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.awaited())
@@ -68,9 +68,15 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
     if let Some(topic) = out_of_sync.topic() {
         let message =
             format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
-        let next = format!(
-            "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
-        );
+        let next = if out_of_sync.nodes.iter().any(can_return) {
+            format!(
+                "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
+            )
+        } else {
+            format!(
+                "`plan show`; if too few nodes remain, add one, or run `topic configure {topic} --replicas N`"
+            )
+        };
         found.push(Finding::problem("partitions_under_replicated", message, next));
     }
     if moving.count > 0 {
