@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::partition::metadata::{Partition, TopicSpec};
+use rivven_cluster::partition::metadata::{Metadata, Partition, TopicSpec};
 use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
 
 use super::{Finding, Severity, nodes};
@@ -39,26 +39,7 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
         }
     }
     let Groups { leaderless, rejecting, out_of_sync, moving, short } = groups;
-    let can_return = |node: &NodeId| {
-        health.suspended.contains(node) || health.members.iter().any(|member| member.node == *node)
-    };
-    if let Some(topic) = leaderless.topic() {
-        let message =
-            format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
-        let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
-            format!("`topic elect {topic} --unsafe`, which loses records")
-        } else {
-            format!(
-                "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
-            )
-        };
-        let next = if leaderless.nodes.iter().any(can_return) {
-            format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.awaited())
-        } else {
-            format!("a removed node cannot return, so {last_resort}")
-        };
-        found.push(Finding::problem("partitions_leaderless", message, next));
-    }
+    found.extend(without_leader(health, metadata, &leaderless));
     if let Some(topic) = rejecting.topic() {
         let message =
             format!("{} cannot be written, with fewer replicas in sync than `min_in_sync`", rejecting.list());
@@ -68,7 +49,7 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
     if let Some(topic) = out_of_sync.topic() {
         let message =
             format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
-        let next = if out_of_sync.nodes.iter().any(can_return) {
+        let next = if out_of_sync.can_return(health) {
             format!(
                 "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
             )
@@ -107,6 +88,24 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
     }
 }
 
+fn without_leader(health: &ClusterHealth, metadata: &Metadata, leaderless: &Group<'_>) -> Option<Finding> {
+    let topic = leaderless.topic()?;
+    let message = format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
+    let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
+        format!("`topic elect {topic} --unsafe`, which loses records")
+    } else {
+        format!(
+            "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
+        )
+    };
+    let next = if leaderless.can_return(health) {
+        format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.awaited())
+    } else {
+        format!("a removed node cannot return, so {last_resort}")
+    };
+    Some(Finding::problem("partitions_leaderless", message, next))
+}
+
 impl<'a> Groups<'a> {
     fn add(&mut self, topic: &'a TopicSpec, number: usize, partition: &Partition) {
         let mut absent: Vec<NodeId> = partition.replicas.clone();
@@ -141,6 +140,12 @@ impl Group<'_> {
     /// Returns the topic of the first partition, unless the group is empty.
     fn topic(&self) -> Option<&str> {
         self.named.first().map(|(topic, _)| *topic)
+    }
+
+    /// Returns whether any of the nodes that they wait for has not been removed.
+    fn can_return(&self, health: &ClusterHealth) -> bool {
+        let members = health.members.iter().map(|member| &member.node);
+        members.chain(&health.suspended).any(|node| self.nodes.contains(node))
     }
 
     fn names(&self) -> String {
