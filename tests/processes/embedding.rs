@@ -171,10 +171,13 @@ async fn metrics_follow_the_node_in_the_recorder_of_the_application() {
         node.shutdown().await.unwrap();
         let all = recorder.render();
         let samples = all.lines().filter(|line| line.starts_with("rivven_"));
-        let (counters, gauges): (Vec<_>, Vec<_>) = samples.partition(|line| line.contains("_total"));
+        let (counters, gauges): (Vec<_>, Vec<_>) =
+            samples.partition(|line| line.contains("_total") || line.contains("_duration_seconds"));
         assert!(gauges.len() > 20 && gauges.iter().all(|line| line.ends_with(" 0")), "{gauges:#?}");
-        let reads = counters.iter().find_map(|line| line.strip_prefix("rivven_reads_total ")).unwrap();
-        assert!((total..total + 5).contains(&reads.parse::<u64>().unwrap()), "{reads} instead of {total}");
+        for name in ["rivven_reads_total ", "rivven_read_duration_seconds_count "] {
+            let reads: u64 = counters.iter().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap();
+            assert!((total..total + 5).contains(&reads), "{name}is {reads} instead of {total}");
+        }
     }
 }
 
