@@ -112,6 +112,28 @@ fn replacement_that_cannot_finish_gets_its_remedy() {
 }
 
 #[test]
+fn missing_replicas_of_a_removed_node_need_another_node_and_outlast_an_outage() {
+    let mut site = Site::of_three();
+    site.command(1, &["topic", "create", "orders", "--partitions", "1", "--replicas", "3"]);
+    site.nodes.kill(3);
+    site.command(1, &["member", "remove", "3"]);
+    let next = site.problem(1, "partitions_under_replicated")["next"].to_string();
+    assert!(next.contains("add one"), "{next}");
+
+    let watch = Beside::start(&["health", "--watch", "--config", &site.config(1)]);
+    until("the view", || watch.line().starts_with("healthy: no").then_some(()));
+    site.nodes.kill(1);
+    site.nodes.kill(2);
+    until("the outage", || watch.line().contains("no_answer").then_some(()));
+    site.spawn(1);
+    until("the return", || {
+        let line = watch.line();
+        assert!(!line.contains("partitions_under_replicated has ended"), "{line}");
+        line.contains("node 1 has restarted").then_some(())
+    });
+}
+
+#[test]
 fn histograms_count_each_request_but_no_watch() {
     let (mut site, _) = Site::init();
     site.run(1);
@@ -185,15 +207,28 @@ fn wrong_clock_and_expiring_certificates_are_named() {
 
 #[test]
 fn events_have_timestamps() {
-    let (site, _) = Site::init();
-    let is_time = |text: &str| text.len() == 24 && text.starts_with("20") && text.ends_with('Z');
-    let run = |options: &[&str]| Beside::start(&[&["run", "--config", &site.config(1)], options].concat());
-    let mut node = run(&[]);
-    let election = until("the election", || Some(node.line()).filter(|line| line.contains("leads")));
-    assert!(is_time(election.split(' ').next().unwrap()), "{election}");
-    node.signal("-TERM");
-    node.ends();
-    let timed: Value = serde_json::from_str(&run(&["--json", "--timestamps"]).line()).unwrap();
-    assert!(is_time(timed["time"].as_str().unwrap()), "{timed}");
+    let (mut site, _) = Site::init();
+    let config = site.config(1);
+    let has_time = |line: &str| line.starts_with("20") && line.split(' ').next().unwrap().ends_with('Z');
+    let log = site.nodes.path("log");
+    let mut logging = Command::new(PROGRAM);
+    logging.env_remove("RUST_LOG").stderr(fs::File::create(&log).unwrap());
+    site.spawn_with(1, logging);
+    let election =
+        || fs::read_to_string(&log).ok()?.lines().find(|line| line.contains("is the leader")).map(has_time);
+    assert!(until("the election in the log", election));
+    site.stop(1);
+
+    let mut terminal = Terminal::start(&["run", "--config", &config]);
+    let shown = terminal.expect("leader in term");
+    assert!(has_time(shown.lines().last().unwrap()), "{shown}");
+    drop(terminal);
+
+    let run = |options: &[&str]| {
+        Beside::start(&[&["run", "--timestamps", "--config", &config], options].concat()).line()
+    };
+    assert!(has_time(&run(&[])));
+    let timed: Value = serde_json::from_str(&run(&["--json"])).unwrap();
+    assert!(has_time(timed["time"].as_str().unwrap()), "{timed}");
     serde_json::from_value::<rivven_cluster::node::Event>(timed["event"].clone()).unwrap();
 }

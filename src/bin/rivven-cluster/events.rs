@@ -1,6 +1,7 @@
 //! Prints the events of a node, as text or JSON.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Event;
@@ -18,28 +19,33 @@ struct Timed<'a> {
     event: &'a Event,
 }
 
-/// Prints a line of text with the time.
+/// Whether each line has its time. Released scripts match whole lines, and decode JSON as an [`Event`], so they get none.
+static HAS_TIMES: AtomicBool = AtomicBool::new(false);
+
+/// Adds the time to all later lines.
+pub fn show_times() {
+    HAS_TIMES.store(true, Ordering::Relaxed);
+}
+
+/// Prints a line of text.
 pub fn say(line: &str) {
-    EVENTS.say(format!("{} {line}\n", timestamp()).into_bytes());
+    let time = if HAS_TIMES.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
+    EVENTS.say(format!("{time}{line}\n").into_bytes());
 }
 
-/// Prints an event as JSON. A released program may decode the line as an [`Event`], so it has no other field.
+/// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
 pub fn print_json(event: &Event) {
-    print_as_json(event, event);
-}
-
-/// Prints an event and its time as JSON.
-pub fn print_timed_json(event: &Event) {
-    print_as_json(event, &Timed { time: timestamp(), event });
-}
-
-/// Denied messages are left to the audit log, which has a rate limit.
-fn print_as_json(event: &Event, value: &impl Serialize) {
-    if !matches!(event, Event::MessageDenied { .. }) {
-        match serde_json::to_string(value) {
-            Ok(line) => EVENTS.say(format!("{line}\n").into_bytes()),
-            Err(error) => tracing::error!("cannot print an event: {error}"),
-        }
+    if matches!(event, Event::MessageDenied { .. }) {
+        return;
+    }
+    let line = if HAS_TIMES.load(Ordering::Relaxed) {
+        serde_json::to_string(&Timed { time: timestamp(), event })
+    } else {
+        serde_json::to_string(event)
+    };
+    match line {
+        Ok(line) => EVENTS.say(format!("{line}\n").into_bytes()),
+        Err(error) => tracing::error!("cannot print an event: {error}"),
     }
 }
 
@@ -151,7 +157,7 @@ fn describe_gossip(event: swim::Event) -> String {
         }
         swim::Event::Converged(hash) => format!("all members agree on the membership ({hash:016x})"),
         swim::Event::Updated(node) => format!("node {node} has new metadata"),
-        swim::Event::AddressChanged(node) => format!("node {node} has a new address"),
+        swim::Event::AddressChanged(node) => format!("node {node} is somewhere else: it has a new address"),
         swim::Event::IdConflict(node) => format!("two processes have the id {node}"),
         swim::Event::LinkDegraded(node) => format!("node {node} answers other members, but not this node"),
         swim::Event::ZoneUnreachable(zone) => format!(

@@ -142,10 +142,18 @@ enum Command {
     },
 }
 
+/// The `tracing` target of a node's events.
+const EVENTS_TARGET: &str = "rivven_cluster::driver::log";
+
 /// Returns the filter of `RUST_LOG`. A node writes its whole audit log unless that variable names it, or is `off`.
+///
+/// Without the variable, it also logs the changes of the leader and the members, unless a terminal shows them already.
 fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
     // The parser prints each directive that it does not understand.
-    let directives = redact(&std::env::var("RUST_LOG").unwrap_or_default());
+    let mut directives = redact(&std::env::var("RUST_LOG").unwrap_or_default());
+    if matches!(command, Command::Run(_)) && directives.is_empty() && !io::stdout().is_terminal() {
+        directives = format!("warn,{EVENTS_TARGET}=info");
+    }
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
         .parse_lossy(&directives);

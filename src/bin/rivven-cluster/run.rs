@@ -1,5 +1,6 @@
 //! `run`: runs one node until a signal stops it, or it halts by itself.
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -11,7 +12,7 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::events::{print_json, print_text, print_timed_json, say};
+use crate::events::{print_json, print_text, say, show_times};
 use crate::join::Unattended;
 use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
@@ -35,7 +36,7 @@ pub struct Options {
     /// Print events as JSON, one object per line.
     #[arg(long)]
     json: bool,
-    /// With --json: print each event with its time, as {"time": …, "event": …}. Text always has the time.
+    /// Print the time of each event, as text on a terminal always does. JSON then is {"time": …, "event": …}.
     #[arg(long)]
     timestamps: bool,
     /// Bootstrap a new cluster even without a founding record, or if the node is not yet reachable at its advertised address.
@@ -106,11 +107,10 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
     let address = file.runnable.advertise_address.clone();
-    let print = match (options.json, options.timestamps) {
-        (true, true) => print_timed_json,
-        (true, false) => print_json,
-        (false, _) => print_text,
-    };
+    if options.timestamps || (!options.json && std::io::stdout().is_terminal()) {
+        show_times();
+    }
+    let print = if options.json { print_json } else { print_text };
     let started = tokio::select! {
         biased;
         started = file.start_boxed(Box::new(KeyValue::default()), print) => started,
