@@ -6,15 +6,12 @@
 //! its size. An isolated member makes three attempts per second indefinitely. An attempt also resolves the names of the
 //! seeds again, if their addresses are old.
 //!
-//! A dead member is not pinged while a live one advertises its address. It has been replaced, and both ends would count each
-//! attempt as a failed handshake.
-//!
 //! The ping carries the state that the receiver has in the sender's table. A receiver that was wrongly declared
 //! dead refutes that with a higher epoch, and then the two compare their [tables](super::sync).
 
 use core::time::Duration;
 
-use super::member::{Compact, State};
+use super::member::State;
 use super::message::{Body, Header, Kind};
 use super::seeds::Seed;
 use super::send::FirstItem;
@@ -102,7 +99,7 @@ impl Swim {
             let bound = to_u64(recently);
             let chosen = to_usize(self.draws.heal.below(bound));
             let id = self.tombstones.recent(chosen).filter(|id| self.is_dead(*id));
-            if let Some(to) = id.and_then(|id| self.target_of(id)).filter(|to| !self.is_replaced(*to)) {
+            if let Some(to) = id.and_then(|id| self.target_of(id)) {
                 self.call_back(to);
                 return;
             }
@@ -111,8 +108,7 @@ impl Swim {
         for _ in 0..4 {
             let Some(place) = self.table.random_dead(&mut self.draws.heal) else { return };
             let to = self.target_at(place);
-            if self.table.entry(place).state == State::Dead && to.address.port() != 0 && !self.is_replaced(to)
-            {
+            if self.table.entry(place).state == State::Dead && to.address.port() != 0 {
                 self.call_back(to);
                 return;
             }
@@ -126,12 +122,6 @@ impl Swim {
 
     fn is_dead(&self, id: NodeId) -> bool {
         self.table.find(id).is_some_and(|place| self.table.entry(place).state == State::Dead)
-    }
-
-    /// Checks whether this member or another live one advertises the address of a target. The cost grows with the table.
-    pub(super) fn is_replaced(&self, to: Target) -> bool {
-        let owner = self.table.live_member_at(to.address);
-        Compact::of(self.record().address) == Compact::of(to.address) || (owner.is_some() && owner != to.id)
     }
 
     /// Pings addresses of a seed at which no live member is known.

@@ -273,10 +273,7 @@ impl Swim {
         let chosen = to_usize(self.draws.gossip.below(bound));
         match self.table.live().get(chosen) {
             Some(place) => Some(self.target_at(*place)),
-            None => {
-                let dead = self.tombstones.recent(chosen - self.table.live().len())?;
-                self.target_of(dead).filter(|to| !self.is_replaced(*to))
-            }
+            None => self.target_of(self.tombstones.recent(chosen - self.table.live().len())?),
         }
     }
 

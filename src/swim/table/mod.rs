@@ -299,13 +299,6 @@ impl Table {
         self.compact_address(place).socket()
     }
 
-    /// Returns a live member that advertises an address. It visits each of them.
-    pub(super) fn live_member_at(&self, address: SocketAddr) -> Option<NodeId> {
-        let address = Compact::of(address);
-        let place = self.live.iter().find(|place| self.compact_address(**place) == address)?;
-        Some(self.entry(*place).id())
-    }
-
     /// Returns the failure domain of a member.
     pub(super) fn zone(&self, place: MemberIndex) -> u16 {
         self.details(place).zone

@@ -152,26 +152,3 @@ fn a_member_that_moves_is_found_at_its_new_address() {
     assert!(told.contains(&(0, Event::AddressChanged(node(2)))), "{told:?}");
     assert_eq!(members[0].member(node(2)).unwrap().record.address, address(9));
 }
-
-#[test]
-fn dead_member_is_not_contacted_while_a_live_one_has_its_address() {
-    let successor = Record { address: address(3), ..record(4, 0) };
-    let is_contacted = |swim: &mut Swim, until| sent(&pass(swim, until)).iter().any(|(to, ..)| *to == 3);
-    let with_dead_member = |config: Config| {
-        // Nothing answers the probes, so a short period would soon leave no member alive.
-        let timing = Timing { period: Duration::from_secs(600), ..config.timing };
-        let mut swim = started(Config { timing, ..config }, 3);
-        swim.config.caution.doubt = false;
-        hears(&mut swim, 10, 2, &[Update::Dead { id: node(3), epoch: epoch(0) }]);
-        assert_eq!(state(&swim, 3), Some(State::Dead));
-        swim
-    };
-    let mut survivor = with_dead_member(config());
-    survivor.introduce(&successor);
-    assert!(!is_contacted(&mut survivor, 60_000));
-    hears(&mut survivor, 60_000, 4, &[Update::Left { id: node(4), epoch: epoch(1) }]);
-    assert!(is_contacted(&mut survivor, 120_000), "the member may return to its address");
-
-    let mut replacement = with_dead_member(Config { address: address(3), ..config() });
-    assert!(!is_contacted(&mut replacement, 60_000));
-}
