@@ -166,6 +166,27 @@ fn histograms_count_each_request_but_no_watch() {
     );
 }
 
+#[test]
+fn gossip_resumes_as_soon_as_wrong_certificates_are_corrected() {
+    let site = Site::of_three();
+    succeeds(&["certs", "--cluster", "prod", "--out", &site.nodes.path("other"), "--nodes", "3"]);
+    let files = [("ca.pem", "ca.pem"), ("node.pem", "node-3.pem"), ("node.key", "node-3.key")];
+    let correct = files.map(|(name, _)| fs::read(site.path(3, name)).unwrap());
+    for (name, wrong) in files {
+        fs::copy(site.nodes.path(&format!("other/{wrong}")), site.path(3, name)).unwrap();
+    }
+    assert_eq!(site.problem(1, "certificate_rejected")["node"], 3);
+    // After four failed dials, the next pause lasts two minutes, which is longer than this test waits.
+    let began = std::time::Instant::now();
+    for seconds in [35, 70] {
+        until("the failed dials", || (began.elapsed().as_secs() >= seconds).then_some(()));
+    }
+    for ((name, _), content) in files.into_iter().zip(correct) {
+        fs::write(site.path(3, name), content).unwrap();
+    }
+    until("gossip", || (metric(&site, 1, "rivven_members{state=\"alive\"}") == 3.0).then_some(()));
+}
+
 /// A library that moves the wall clock of a process two hours ahead.
 const CLOCK_AHEAD: &str = "
 #include <sys/syscall.h>

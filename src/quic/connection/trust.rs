@@ -59,6 +59,11 @@ impl Trust {
         }
     }
 
+    /// Returns the number of times that the authorities have changed.
+    pub(in crate::quic) fn revision(&self) -> u64 {
+        lock(&self.current).revision
+    }
+
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
         lock(&self.current).policy = policy.clone();
         self.changed.notify_waiters();

@@ -3,6 +3,8 @@
 //! Members contact a dead member for a day. If another cluster gets its address meanwhile, each attempt is a failed handshake
 //! in the metrics and the audit logs of both clusters. Attempts do not stop altogether, because the member itself may run there
 //! with a wrong certificate, which an operator will correct. Seeds have no backoff, so a wrong seed keeps being reported.
+//!
+//! A member whose certificates were corrected forgets its pauses. It then dials the others, which ends theirs.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -21,6 +23,8 @@ const MEMBERS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct Backoff {
     pauses: SortedMap<NodeId, Pause>,
+    /// Number of changes of this member's certificate and CAs when those dials failed.
+    reloads: u64,
 }
 
 struct Pause {
@@ -30,6 +34,13 @@ struct Pause {
 }
 
 impl Backoff {
+    /// Ends all pauses if the certificate or the CAs of this member have changed.
+    pub(super) fn note_reloads(&mut self, reloads: u64) {
+        if core::mem::replace(&mut self.reloads, reloads) != reloads {
+            self.pauses.clear();
+        }
+    }
+
     /// Checks whether a member must not be dialed at an address now.
     pub(super) fn is_paused(&self, now: Instant, member: NodeId, address: SocketAddr) -> bool {
         self.pause_of(member, address).is_some_and(|pause| now < pause.began + pause.length)
