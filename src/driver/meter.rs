@@ -93,6 +93,8 @@ pub fn list() -> Vec<Metric> {
 #[derive(Clone, Copy, Debug)]
 pub struct Meter {
     next: Option<Instant>,
+    /// Time of the first update.
+    started: Instant,
     /// Whether the node had halted or left at the last update.
     had_ended: bool,
     has_gossip: bool,
@@ -106,6 +108,7 @@ impl Default for Meter {
     fn default() -> Meter {
         Meter {
             next: None,
+            started: Instant::ORIGIN,
             had_ended: false,
             has_gossip: false,
             is_successor: false,
@@ -142,8 +145,10 @@ impl<S: StateMachine> Observer<S> for Meter {
         let has_ended = node.halted().is_some() || node.has_left();
         if self.next.is_none_or(|next| next <= now) || has_ended != self.had_ended {
             if self.next.is_none() {
+                self.started = now;
                 export_zeros();
             }
+            gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started).as_secs_f64());
             self.next = Some(now + INTERVAL);
             self.had_ended = has_ended;
             self.has_gossip = node.gossip().is_some();

@@ -15,7 +15,7 @@ const SYMPTOMS: &[(&str, &str, &str)] = &[
     ("PartitionsUnavailable", "rivven_partitions_leaderless", "2x99"),
     ("PartitionsUnavailable", "rivven_partitions_below_min_in_sync", "1x99"),
     ("DiskFailing", "rivven_damage_found_total", "0x40 1x59"),
-    ("DiskFailing", "rivven_damage_found_total", "_x40 1x59"),
+    ("DiskFailing", "rivven_damage_found_total", "1x20 0 1x78"),
     ("DiskFailing", "rivven_damaged_batches", "1x99"),
     ("DiskFailing", "rivven_problems kind=disk_hung", "1x99"),
     ("DiskFailing", "rivven_problems kind=database_unreadable", "1x99"),
@@ -58,6 +58,7 @@ const SYMPTOMS: &[(&str, &str, &str)] = &[
 /// Series of a healthy node that the rules combine with a symptom.
 const USUAL: &[(&str, &str)] = &[
     ("rivven_has_leader", "1x130"),
+    ("rivven_uptime_seconds", "0+60x130"),
     ("rivven_certificates_renewed_total", "0x130"),
     ("rivven_failovers_total", "0x130"),
     ("rivven_resignations_total", "0x130"),
@@ -92,6 +93,15 @@ fn each_symptom_raises_its_alert() {
     }
     // Damage that was repaired an hour ago is no longer urgent.
     tests += &case("DiskFailing", "rivven_damage_found_total", "0x10 1x89", 80, false);
+    // A node counts an event before its first scrape. A later scrape that fails does not make it recent again.
+    for (alert, counter) in [
+        ("DiskFailing", "rivven_damage_found_total"),
+        ("DataLost", "rivven_alarms_total"),
+        ("SplitBrain", "rivven_duplicate_ids_total"),
+    ] {
+        tests += &case(alert, counter, "1x99", 10, true);
+    }
+    tests += &case("DataLost", "rivven_alarms_total", "1x59 stale 1x39", 75, false);
     // A certificate for an hour is renewed twice, and then no more.
     for (minutes, fires) in [(89, false), (110, true)] {
         let expiry = "rivven_certificate_expires_timestamp_seconds";

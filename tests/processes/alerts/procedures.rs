@@ -38,9 +38,10 @@ fn restart(site: &mut Site, host: u64) {
 
 fn assert_stays_quiet(prometheus: &Prometheus) {
     prometheus.await_quiet("all procedures", LONGEST);
-    let misleading =
-        prometheus.fired("alertname=~\"RivvenLeaderUnstable|RivvenPeersTurnedAway|RivvenOverloaded\"");
+    let misleading = prometheus.fired("alertname=~\"RivvenLeaderUnstable|RivvenOverloaded\"");
     assert!(misleading.is_empty(), "{misleading:?}");
+    // With its shipped durations, `RivvenPeersTurnedAway` needs more than 0.1 rejections per second for five minutes.
+    assert_eq!(prometheus.query("max_over_time(rivven_turned_away_total[1h]) >= 30"), Some(Vec::new()));
 }
 
 #[test]

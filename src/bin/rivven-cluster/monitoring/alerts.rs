@@ -40,7 +40,8 @@ const CRITICAL: &[Alert] = &[
         name: "RivvenDiskFailing",
         conditions: &[
             // `increase` would miss damage that a node finds before its first scrape.
-            "rivven_damage_found_total > 0 unless rivven_damage_found_total == rivven_damage_found_total offset 1h",
+            "increase(rivven_damage_found_total[1h]) > 0",
+            "rivven_damage_found_total > 0 and rivven_uptime_seconds < 3600",
             "rivven_damaged_batches > 0",
             "rivven_problems{kind=~\"disk_hung|database_unreadable\"} > 0",
         ],
@@ -69,7 +70,10 @@ const CRITICAL: &[Alert] = &[
     Alert {
         name: "RivvenDataLost",
         // A node that was started on old data notices that before its first scrape.
-        conditions: &["rivven_alarms_total > 0 unless rivven_alarms_total == rivven_alarms_total offset 15m"],
+        conditions: &[
+            "increase(rivven_alarms_total[15m]) > 0",
+            "rivven_alarms_total > 0 and rivven_uptime_seconds < 900",
+        ],
         lasts: "0s",
         meaning: "A member has lost acknowledged entries.",
         action: "Find the disk that reverted to an older state. `health` and the node's log name the member.",
@@ -77,7 +81,8 @@ const CRITICAL: &[Alert] = &[
     Alert {
         name: "RivvenSplitBrain",
         conditions: &[
-            "rivven_duplicate_ids_total > 0 unless rivven_duplicate_ids_total == rivven_duplicate_ids_total offset 15m",
+            "increase(rivven_duplicate_ids_total[15m]) > 0",
+            "rivven_duplicate_ids_total > 0 and rivven_uptime_seconds < 900",
             "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
         ],
         lasts: "30s",
