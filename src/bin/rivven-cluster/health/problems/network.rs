@@ -96,7 +96,7 @@ mod tests {
         let id = |node| NodeId::new(node).unwrap();
         let link = |from, to| (Link { from: id(from), to: id(to) }, format!("host{to}"));
         let mut broken = Broken::from([link(1, 3), link(2, 3), link(3, 1), link(3, 2), link(4, 5)]);
-        let isolated = "from nodes 1, 2 to node 3 (host3), or from node 3 to nodes 1, 2 (host1)";
+        let isolated = "from nodes 1, 2 to node 3 (host3), nor from node 3 to nodes 1, 2 (host1)";
         assert_eq!(take_worst(&mut broken), Some((id(3), isolated.to_owned())));
         assert_eq!(take_worst(&mut broken), Some((id(5), "from node 4 to node 5 (host5)".to_owned())));
         assert_eq!(take_worst(&mut broken), None);
