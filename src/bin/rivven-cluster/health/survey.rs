@@ -70,10 +70,7 @@ impl Surveyor {
     /// Asks all members. Fails only if the cluster denies access.
     pub async fn survey(&mut self) -> Result<Survey, Failure> {
         let mut health = self.ask().await?;
-        // The client has spent its time on a node that has just failed, and will now choose another one.
-        if let Err(outage) = &health
-            && outage.addresses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.raft.is_some()))
-        {
+        if has_missed_a_node(&health) {
             health = self.ask().await?;
         }
         if let Ok(health) = &health {
@@ -106,6 +103,20 @@ impl Surveyor {
 
     pub fn close(&self) {
         self.client.close();
+    }
+}
+
+/// Returns whether the client has spent its time on a node that has failed or is cut off, although another one could answer.
+fn has_missed_a_node(health: &Result<ClusterHealth, Outage>) -> bool {
+    let leads = |member: &MemberHealth| {
+        let raft = member.status.as_ref().and_then(|status| status.raft.as_ref());
+        member.not_ready.is_none() && raft.is_some_and(|raft| raft.leader == Some(member.node))
+    };
+    match health {
+        Ok(health) => health.leader.is_none() && health.members.iter().any(leads),
+        Err(outage) => {
+            outage.addresses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.raft.is_some()))
+        }
     }
 }
 
