@@ -39,7 +39,7 @@ const CRITICAL: &[Alert] = &[
     Alert {
         name: "RivvenDiskFailing",
         conditions: &[
-            // `increase` would miss damage that a node finds before its first scrape.
+            // `increase` alone would miss damage that a node finds before its first scrape.
             "increase(rivven_damage_found_total[1h]) > 0",
             "rivven_damage_found_total > 0 and rivven_uptime_seconds < 3600",
             "rivven_damaged_batches > 0",
