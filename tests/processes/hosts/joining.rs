@@ -209,3 +209,25 @@ fn health_names_a_stopped_node_and_a_closed_gossip_port_from_any_host() {
     until("the metric", || first.http(9100, "/metrics").filter(|metrics| metrics.lines().any(is_raised)));
     assert!(second.exec("health").expect_err("a problem").contains("not healthy"));
 }
+
+#[test]
+fn health_finds_the_leader_although_only_a_node_that_is_cut_off_answers_at_first() {
+    let Some(lab) = Lab::open() else { return };
+    let (first, join) = founder(&lab, 1);
+    let [_second, third] = [2, 3].map(|number| joined(lab.host(number, 10 + number), &join, number.into()));
+    third.has_voters(&[1, 2, 3]);
+    first.exec("transfer --to 1").expect("a quorum");
+    let file = lab.folder.path().join("alice.operator.pem").display().to_string();
+    first.exec(&format!("access issue alice.operator --out {file}")).expect("it has the CA key");
+    let rules =
+        |verb: &str| [11, 12].map(|host| format!("ip rule {verb} to 10.77.0.{host} blackhole")).join("; ");
+    third.shell(&rules("add"));
+    until("node 3 loses its leader", || third.exec("status --ready").err());
+
+    // The handshakes with the quorum take so long that the client avoids those nodes.
+    let operator = lab.host(4, 14);
+    operator.shell(&format!("{}; (sleep 0.7; {}) > /dev/null 2>&1 &", rules("add"), rules("del")));
+    let view =
+        operator.exec(&format!("health --can-stop 3 --config {file}")).expect("the others are a quorum");
+    assert!(view.contains("node 1 leads"), "{view}");
+}
