@@ -233,6 +233,12 @@ fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
 }
 
 #[test]
+fn batch_without_a_producer_id_ages_while_it_waits_for_the_disk() {
+    let report = rivven_sim::world::run(&regression("batch-behind-a-hung-disk"), Options::default());
+    assert_eq!(report.violation, None);
+}
+
+#[test]
 fn cluster_forms_once_a_founder_that_was_damaged_in_its_bootstrap_is_emptied() {
     let report = rivven_sim::world::run(&regression("damaged-founder"), Options::default());
     assert_eq!(report.violation, None);

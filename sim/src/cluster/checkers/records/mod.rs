@@ -69,6 +69,8 @@ pub struct Records {
     founded: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent: SortedMap<(PartitionId, ProducerId, u64), Duration>,
+    /// The same for batches without a producer ID, by their records.
+    sent_unstamped: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
     wrote_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
@@ -299,10 +301,15 @@ impl Records {
         }
         let Input::Request { request, .. } = input else { return };
         for (_, partition, question) in questions(request) {
-            if let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
-                (question.plain(), self.now)
+            if let PartitionRequest::Produce(produce) = question.plain()
+                && let Some(now) = self.now
             {
-                self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now);
+                match produce.stamp {
+                    Some(stamp) => {
+                        self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
+                    }
+                    None => self.sent_unstamped.entry((partition, produce.records.clone())).or_insert(now),
+                };
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
                 self.fencing.insert(stamp.producer);
@@ -418,7 +425,10 @@ impl Records {
                 return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
             }
             // A batch that had to wait for the previous write is as old as its request, but no older than that write.
-            let sent = batch.stamp.and_then(|stamp| self.sent.get(&(id, stamp.producer, stamp.sequence)));
+            let sent = match batch.stamp {
+                Some(stamp) => self.sent.get(&(id, stamp.producer, stamp.sequence)),
+                None => self.sent_unstamped.get(&(id, batch.records.clone())),
+            };
             let sent = sent.filter(|_| self.completed_at == self.now);
             let founded = sent.map_or(Some(now), |sent| Some(*sent).max(self.wrote_at.get(&node).copied()));
             let founded = founded.filter(|_| !is_by_new_clock);
