@@ -40,6 +40,8 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and no replica is missing or out
 /// of sync. A NOTE, such as a pending join, does not change the exit code. With --can-stop or --tolerates, the exit code
 /// answers that question instead.
+///
+/// If no leader answers in time although a node claims to lead, the command waits once more, for as long again.
 #[derive(clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.help("Time to wait for a leader [default: 5s], or with --wait for the condition [default: 5m]")))]
 pub struct Options {
