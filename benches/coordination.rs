@@ -185,7 +185,8 @@ impl Bench {
                 }
             });
         }
-        let (mut rates, mut terms) = (Vec::new(), BTreeSet::new());
+        let mut rates = Vec::new();
+        let mut terms = BTreeSet::new();
         for _ in 0..RUNS {
             let (rate, seen) = write_in_terms(self.own()).await;
             rates.push(rate);
@@ -212,7 +213,8 @@ async fn open_watches(client: &Client) -> JoinSet<()> {
     let mut watches = JoinSet::new();
     let (opened, mut are_open) = mpsc::channel::<()>(1);
     for number in 0..WATCHES {
-        let (client, opened) = (client.clone(), opened.clone());
+        let client = client.clone();
+        let opened = opened.clone();
         watches.spawn(async move {
             let mut watch = client.watch(Range::key(watched(number)), None).await.expect("the node runs");
             drop(opened);
@@ -234,7 +236,8 @@ async fn rate(client: &Client, operation: Operation, callers: u32, period: Durat
     let began = Instant::now();
     let mut running = JoinSet::new();
     for caller in 0..callers {
-        let (client, key) = (client.clone(), format!("key {caller}"));
+        let client = client.clone();
+        let key = format!("key {caller}");
         running.spawn(async move {
             let mut done: u32 = 0;
             while began.elapsed() < period {
@@ -256,9 +259,11 @@ async fn write_in_terms(client: &Client) -> (f64, BTreeSet<Term>) {
     let began = Instant::now();
     let mut running = JoinSet::new();
     for writer in 0..RUN_WRITERS {
-        let (client, key) = (client.clone(), format!("key {writer}"));
+        let client = client.clone();
+        let key = format!("key {writer}");
         running.spawn(async move {
-            let (mut done, mut terms) = (0_u32, BTreeSet::new());
+            let mut done = 0_u32;
+            let mut terms = BTreeSet::new();
             while began.elapsed() < RUN_PERIOD {
                 // Writes may fail when the leader loses its role. The next term shows that.
                 if let Ok(at) = client.put(key.clone(), VALUE).await {
@@ -279,7 +284,8 @@ async fn for_all<T, F>(items: impl Iterator<Item = T>, request: impl Fn(T) -> F)
 where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
-    let (mut running, mut answers) = (JoinSet::new(), Vec::new());
+    let mut running = JoinSet::new();
+    let mut answers = Vec::new();
     for item in items {
         if running.len() == AT_ONCE {
             answers.extend(running.join_next().await.map(|answer| answer.expect("no panic")));
@@ -292,9 +298,12 @@ where
 
 /// Measures two rates in turns. Returns the median of each, and of the ratio of the second one to the first one.
 async fn in_turns(first: &impl AsyncFn() -> f64, second: &impl AsyncFn() -> f64) -> (f64, f64, f64) {
-    let (mut firsts, mut seconds, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut firsts = Vec::new();
+    let mut seconds = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..TURNS {
-        let (first, second) = (first().await, second().await);
+        let first = first().await;
+        let second = second().await;
         firsts.push(first);
         seconds.push(second);
         ratios.push(second / first);

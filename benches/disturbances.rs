@@ -149,7 +149,8 @@ impl Bench {
         let value = Bytes::from(vec![7; RECORD_BYTES]);
         let mut writers = JoinSet::new();
         for first in 0..WRITERS {
-            let (producer, value) = (producer.clone(), value.clone());
+            let producer = producer.clone();
+            let value = value.clone();
             writers.spawn(async move {
                 for record in (first..MISSED).step_by(WRITERS.try_into().expect("it fits")) {
                     let value = value.clone();

@@ -121,7 +121,8 @@ impl World {
     fn on_disks(nodes: u64, durable: impl Fn(u64) -> Durable, adapt: impl Fn(&mut Config)) -> World {
         let mut world = World::new(nodes, Limits::default(), Stopwatch::default());
         for me in 1..=nodes {
-            let (mut config, disk) = (config(me, nodes), world.disk(me));
+            let mut config = config(me, nodes);
+            let disk = world.disk(me);
             adapt(&mut config);
             disk.durable = durable(me);
             disk.forgets = true;
@@ -280,7 +281,8 @@ fn topic(number: u64, replicas: u16) -> TopicSpec {
 
 /// Returns a disk with a snapshot of `size` partitions. Each has three replicas, on nodes 2 and higher.
 fn with_partitions(size: u64) -> Durable {
-    let (mut ledger, mut last) = (ClusterState::default(), BIRTH);
+    let mut ledger = ClusterState::default();
+    let mut last = BIRTH;
     let mut order = |ledger: &mut ClusterState, command: Command| {
         last = at(last.index.value() + 1, 1);
         let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
@@ -291,7 +293,8 @@ fn with_partitions(size: u64) -> Durable {
     for holder in (2..=HOLDERS + 1).map(node) {
         order(&mut ledger, Command::RegisterNode(registration(holder.value())));
         let record = ledger.metadata().node(holder).expect("it has registered");
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         order(&mut ledger, Command::UnfenceNode { node: holder, epoch, seen, applied: seen });
     }
     for number in 0..size / TOPIC {
@@ -369,7 +372,8 @@ fn partitions_deleted(size: u64) -> World {
         world.replies.clear();
         let produce = |number| {
             let partition = PartitionId { topic, number: u32::try_from(number).expect("it fits") };
-            let (acks, timeout) = (Acks::All, Duration::from_secs(10));
+            let acks = Acks::All;
+            let timeout = Duration::from_secs(10);
             let ask = PartitionRequest::Produce(Produce {
                 acks,
                 timeout,

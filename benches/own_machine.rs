@@ -107,10 +107,12 @@ async fn load(
     clients: usize,
     duration: Duration,
 ) -> (f64, u32) {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
     for client in nodes.iter().cycle().take(clients).map(|node| node.client().clone()) {
         tasks.spawn(async move {
-            let (counter, mut counts) = (client.typed::<Counter<false>>(), [0_u32; 2]);
+            let counter = client.typed::<Counter<false>>();
+            let mut counts = [0_u32; 2];
             while began.elapsed() < duration {
                 let has_failed = match &command {
                     Some(takes) => counter.apply(takes).await.is_err(),
@@ -159,7 +161,8 @@ async fn compare_with_inline(directory: &Path) {
 
 async fn fire_timers<const IS_INLINE: bool>(directory: &Path, base_port: u16) {
     let nodes = start::<Timers<IS_INLINE>>(directory, base_port).await;
-    let (timers, mut rates) = (nodes[0].client().typed::<Timers<IS_INLINE>>(), Vec::new());
+    let timers = nodes[0].client().typed::<Timers<IS_INLINE>>();
+    let mut rates = Vec::new();
     for _ in 0..TURNS {
         let began = Instant::now();
         timers.apply(&TIMERS).await.expect("a leader");

@@ -128,7 +128,8 @@ fn commands(criterion: &mut Criterion) {
         metadata.partitions_of(id(7)).count()
     );
     let record = metadata.node(id(7)).expect("it is there");
-    let (epoch, seen) = (record.epoch, record.changed);
+    let epoch = record.epoch;
+    let seen = record.changed;
     let fence = Command::FenceNode { node: id(7), epoch, seen, reason: FenceReason::Dead };
     group.bench_function("a node of 3000 replicas is fenced", |bencher| {
         let run = |metadata: &mut Metadata| drop(metadata.apply(LogIndex::new(1 << 40), &fence));

@@ -37,7 +37,8 @@ fn theirs() -> hashring::HashRing<String> {
 
 fn owners(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("the owner of a partition among 1000 nodes of 128 points");
-    let (ours, theirs) = (ours(), theirs());
+    let ours = ours();
+    let theirs = theirs();
     let mut partition = 0_u32;
     let mut next = move || {
         partition = partition.wrapping_add(1);
@@ -56,7 +57,8 @@ fn owners(criterion: &mut Criterion) {
 fn comers(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("a node comes to 1000 nodes of 128 points");
     group.sample_size(20);
-    let (ours, theirs) = (ours(), theirs());
+    let ours = ours();
+    let theirs = theirs();
     group.bench_function("ours", |bencher| {
         let add = |mut ring: HashRing| {
             ring.add_node("newcomer").expect("it is new");

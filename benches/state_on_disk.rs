@@ -163,11 +163,14 @@ impl Cluster {
 
     /// Starts clients that write small values, each with this pause. Returns the numbers of successes and failures.
     fn write(&self, clients: u64, pause: Duration) -> (JoinSet<()>, Arc<[AtomicU64; 2]>) {
-        let (mut tasks, counts) = (JoinSet::new(), Arc::<[AtomicU64; 2]>::default());
+        let mut tasks = JoinSet::new();
+        let counts = Arc::<[AtomicU64; 2]>::default();
         for number in 0..clients {
-            let (client, counts) = (self.writer.clone(), Arc::clone(&counts));
+            let client = self.writer.clone();
+            let counts = Arc::clone(&counts);
             tasks.spawn(async move {
-                let (mut choices, mut value) = (Seed::new(number).stream("writes", 0), vec![0; SMALL.1]);
+                let mut choices = Seed::new(number).stream("writes", 0);
+                let mut value = vec![0; SMALL.1];
                 let mut next = tokio::time::Instant::now();
                 loop {
                     choices.fill(&mut value);
@@ -187,9 +190,12 @@ impl Cluster {
     }
 
     async fn fill(&self, keys: u64, value_bytes: usize, prefix: &'static str) -> Result<()> {
-        let (mut tasks, next) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+        let mut tasks = JoinSet::new();
+        let next = Arc::new(AtomicU64::new(0));
         for _ in 0..64 {
-            let (client, next, mut value) = (self.writer.clone(), Arc::clone(&next), vec![0; value_bytes]);
+            let client = self.writer.clone();
+            let next = Arc::clone(&next);
+            let mut value = vec![0; value_bytes];
             tasks.spawn(async move {
                 while let Some(key) = Some(next.fetch_add(1, Relaxed)).filter(|key| *key < keys) {
                     Seed::new(key).stream("values", 0).fill(&mut value[..SMALL.1]);
@@ -217,7 +223,8 @@ async fn write(clients: u64, seconds: u64) -> Result<()> {
 }
 
 async fn large(mib: u64) -> Result<()> {
-    let (mut cluster, began) = (Cluster::start().await?, Instant::now());
+    let mut cluster = Cluster::start().await?;
+    let began = Instant::now();
     let standing = async |cluster: &Cluster, node| -> Result<_> {
         Ok(cluster.client.status(&cluster.address(node)?).await?.raft.ok_or("no member")?)
     };
@@ -231,7 +238,8 @@ async fn large(mib: u64) -> Result<()> {
         filled.term
     );
     let leader = filled.leader.ok_or("no leader")?.value();
-    let (follower, (_tasks, counts)) = (leader % 3 + 1, cluster.write(100, Duration::from_millis(50)));
+    let follower = leader % 3 + 1;
+    let (_tasks, counts) = cluster.write(100, Duration::from_millis(50));
     sleep(Duration::from_secs(10)).await;
 
     cluster.kill(follower)?;

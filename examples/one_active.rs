@@ -119,7 +119,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (terminate, terminated) = watch::channel(false);
     let mut instances = JoinSet::new();
     for id in 1..=3 {
-        let (storage, mut terminated) = (storage.clone(), terminated.clone());
+        let storage = storage.clone();
+        let mut terminated = terminated.clone();
         let send = move |token, request| {
             let mut result = Ok(0);
             storage.send_modify(|storage| result = storage.execute(token, id, request));

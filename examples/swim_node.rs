@@ -13,7 +13,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: swim_node CERTIFICATE_DIRECTORY ID IP:PORT [PEER]...".into());
     };
     let file = |name: &str| Path::new(directory).join(name);
-    let (certificate, key) = (file(&format!("node-{id}.pem")), file(&format!("node-{id}.key")));
+    let certificate = file(&format!("node-{id}.pem"));
+    let key = file(&format!("node-{id}.key"));
     let node = SwimNode::new(SwimConfig {
         cluster: "demo".to_owned(),
         // The certificate contains the member's ID. All members need certificates from the same CA.

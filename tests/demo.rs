@@ -8,7 +8,8 @@ fn the_demo_kills_leaders_and_loses_nothing() {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
     let output =
         demo.args(["demo", "--commands", "2000", "--rounds", "3"]).output().expect("the program runs");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
     let end = "demo: ok, no acknowledged write lost, and no record lost or written twice";
     assert_eq!(out.lines().last(), Some(end), "{out}");

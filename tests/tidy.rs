@@ -200,7 +200,8 @@ fn leaves(tree: &str) -> Vec<Module> {
         return vec![words(tree.split(" as ").next().unwrap_or_default())];
     };
     let inner = inner.strip_suffix('}').unwrap_or(inner);
-    let (mut depth, mut parts) = (0, vec![String::new()]);
+    let mut depth = 0;
+    let mut parts = vec![String::new()];
     for letter in inner.chars() {
         match letter {
             ',' if depth == 0 => parts.push(String::new()),
@@ -236,7 +237,8 @@ impl Imports {
             let Ok(inside) = path.strip_prefix(root().join(directory)) else { continue };
             let mut module = words(&inside.with_extension("").to_string_lossy().replace('/', "::"));
             module.pop_if(|name| ["mod", "lib", "main"].contains(&name.as_str()));
-            let (mut lines, mut is_inline) = (vec![String::new()], false);
+            let mut lines = vec![String::new()];
+            let mut is_inline = false;
             for (_, line) in code(text) {
                 // The parent of an inline module is this file.
                 is_inline = line.contains("mod ") && line.ends_with('{') || is_inline && line != "}";
@@ -384,7 +386,8 @@ fn names_released_input(line: &str) -> bool {
 #[test]
 fn only_the_translating_module_knows_a_carrier() {
     let is_in = |path: &Path, directory: &str| path.starts_with(root().join(directory));
-    let (mut complaints, mut found) = (Vec::new(), BTreeSet::new());
+    let mut complaints = Vec::new();
+    let mut found = BTreeSet::new();
     for (path, text) in all_sources().iter().filter(|(path, _)| is_in(path, "src") && !is_test(path)) {
         // The segment log has marks of its own, which never leave the store.
         if is_in(path, "src/storage") {

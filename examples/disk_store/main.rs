@@ -86,7 +86,8 @@ async fn write(file: &NodeFile, command: &Command) -> DatabaseResult<Bytes> {
 
 async fn carry_out(arguments: &[&str]) -> DatabaseResult<Bytes> {
     let [directory, action @ ..] = arguments else { return Err(USAGE.into()) };
-    let (directory, bytes) = (Path::new(directory), |text: &str| Bytes::from(text.to_owned()));
+    let directory = Path::new(directory);
+    let bytes = |text: &str| Bytes::from(text.to_owned());
     let file = NodeFile::read(&directory.join("node.yaml"))?;
     Ok(match action {
         ["run"] => run(file, open(directory, false)?).await.map(|()| "stopped".into())?,

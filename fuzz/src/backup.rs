@@ -15,7 +15,8 @@ const SEGMENT_BYTES: u64 = 12 * 1024;
 /// Restores arbitrary bytes as a backup, after repairing their checksums. If that succeeds, the store must open. Returns 1
 /// if it does, and 0 if the backup is rejected.
 pub fn backup(bytes: &[u8]) -> usize {
-    let (file, folder) = (with_checksums(bytes), SimFolder::default());
+    let file = with_checksums(bytes);
+    let folder = SimFolder::default();
     let open = |folder| SegmentStorage::open_sized(folder, &owner(), 0, SEGMENT_BYTES);
     let backup = Backup::open(&file[..], &owner()).map(|backup| backup.at(WallSeconds(1_800_000_000)));
     if backup.and_then(|backup| backup.restore_to(&folder.attach(), open)).is_err() {
@@ -30,7 +31,9 @@ pub fn backup(bytes: &[u8]) -> usize {
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     // The checksums begin with the number of the format, minus one.
     let seed = bytes.get(HEADER - 4).map_or(0, |format| u64::from(format.saturating_sub(1)));
-    let (mut file, mut at, mut checksum) = (bytes.to_vec(), HEADER, seed);
+    let mut file = bytes.to_vec();
+    let mut at = HEADER;
+    let mut checksum = seed;
     while let Some((length, _)) = file.get(at..).and_then(<[u8]>::split_first_chunk) {
         let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
         let Some(piece) = file.get(at + PIECE_HEADER..).and_then(|rest| rest.get(..length)) else { break };

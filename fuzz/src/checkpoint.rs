@@ -14,7 +14,8 @@ const SEGMENT_BYTES: u64 = 12 * 1024;
 
 /// The files of a log, its checkpoint, and what a start finds in it.
 static SOUND: LazyLock<(Image, Vec<u8>, Durable)> = LazyLock::new(|| {
-    let (folder, mut life) = (SimFolder::default(), Life::new(1));
+    let folder = SimFolder::default();
+    let mut life = Life::new(1);
     let mut store = open(&folder).expect("an empty disk");
     while !folder.attach().list().expect("a sound disk").iter().any(|name| name == NAME) {
         let step = life.step();

@@ -136,7 +136,8 @@ impl<R: Rig> World<R> {
                 assert_eq!(self.open().expect("nothing fails twice"), self.life.durable);
             }
         }
-        let (life, store) = (&mut self.life, self.store.as_mut().expect("it was opened"));
+        let life = &mut self.life;
+        let store = self.store.as_mut().expect("it was opened");
         life.check_records(store);
     }
 

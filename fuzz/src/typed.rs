@@ -57,7 +57,9 @@ pub fn typed(bytes: &[u8]) -> usize {
     if !bytes.contains(&LONG_INTEGER) {
         let _ = machine().restore(bytes);
     }
-    let (mut state, mut rest, mut count) = (machine(), bytes, 0);
+    let mut state = machine();
+    let mut rest = bytes;
+    let mut count = 0;
     for index in (2..).take(COMMANDS_MAX).map(LogIndex::new) {
         let Some((length, tail)) = rest.split_first() else { break };
         let part;
@@ -66,7 +68,8 @@ pub fn typed(bytes: &[u8]) -> usize {
         state.apply_in(&Context::new(index, FEATURE_LEVEL), part);
         count += 1;
     }
-    let (snapshot, mut restored) = (state.snapshot(), machine());
+    let snapshot = state.snapshot();
+    let mut restored = machine();
     restored.restore(&snapshot).expect("a state machine reads its own snapshot");
     assert_eq!(restored.snapshot(), snapshot);
     count

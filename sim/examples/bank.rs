@@ -40,7 +40,9 @@ impl StateMachine for Bank {
         if context.version >= 2 && from % 4 == to % 4 {
             return Bytes::from_static(b"no");
         }
-        let (from, to, amount) = (usize::from(from % 4), usize::from(to % 4), u64::from(amount));
+        let from = usize::from(from % 4);
+        let to = usize::from(to % 4);
+        let amount = u64::from(amount);
         if from == 0 {
             // Account 0 creates money.
             self.accounts[to] += amount;
@@ -104,7 +106,8 @@ impl Application for Transfers {
 
     /// The invariant of the bank: transfers conserve money.
     fn check(&self, bank: &Bank) -> Result<(), String> {
-        let (found, created) = (bank.accounts.iter().sum::<u64>(), bank.created);
+        let found = bank.accounts.iter().sum::<u64>();
+        let created = bank.created;
         if found == created {
             Ok(())
         } else {

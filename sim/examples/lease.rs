@@ -86,7 +86,8 @@ impl Protocol for Lease {
 
     /// Starts a node. A restarted granter does not know its earlier grants, so it waits until all of them have expired.
     fn start(&self, start: &Start<'_, ()>) -> Node {
-        let (id, process) = (start.node, start.seed.stream("process", 0).draw());
+        let id = start.node;
+        let process = start.seed.stream("process", 0).draw();
         let is_granter = id == GRANTER;
         let until = if is_granter { Instant::ORIGIN + self.wait } else { Instant::ORIGIN };
         let first = Action::Wait { after: PAUSE, input: Event::Wake };

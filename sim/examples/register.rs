@@ -40,7 +40,8 @@ impl Machine for Node {
                 id
             }
         };
-        let (to, reply) = (id, self.value);
+        let to = id;
+        let reply = self.value;
         let answer =
             if self.is_fixed { Action::Sync(Event::Answer(to, reply)) } else { Action::Reply { to, reply } };
         self.actions.push_back(answer);

@@ -34,7 +34,8 @@ pub(crate) struct Node {
 impl Node {
     fn decide(&mut self, transaction: RequestId, commits: bool) {
         if self.decided.insert(transaction) {
-            let (to, input) = (COORDINATOR, Event::Decide(transaction, commits));
+            let to = COORDINATOR;
+            let input = Event::Decide(transaction, commits);
             let next = if self.has_bug { Action::Send { to, input } } else { Action::Sync(input) };
             self.actions.extend([Action::Write((transaction, Some(commits))), next]);
         }

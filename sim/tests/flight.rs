@@ -135,7 +135,8 @@ impl Clock for Broken {
 /// Launches a node on a clock that can be broken.
 fn launch(folder: &Path, clock: Broken) -> rivven_cluster::quic::RunningNode {
     let cluster: ClusterName = "flights".parse().expect("a name");
-    let (id, bind) = (NodeId::new(1).expect("not 0"), free_port());
+    let id = NodeId::new(1).expect("not 0");
+    let bind = free_port();
     let address: PeerName = bind.to_string().parse().expect("an address");
     let config = Config::new(id, address, std::collections::BTreeSet::new());
     let authority = Authority::generate("flights").expect("entropy");

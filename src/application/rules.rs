@@ -74,7 +74,10 @@ impl Rules {
             return Err(OtherRules::Name { cluster: name.clone(), own: self.name.clone() });
         }
         if !self.versions().contains(version) {
-            let (name, version, oldest, latest) = (name.clone(), *version, self.oldest, self.latest);
+            let name = name.clone();
+            let version = *version;
+            let oldest = self.oldest;
+            let latest = self.latest;
             return Err(OtherRules::Version { name, version, oldest, latest });
         }
         Ok(())
@@ -249,7 +252,8 @@ mod tests {
 
     #[test]
     fn the_version_rises_by_one_when_all_members_support_the_next() {
-        let (old, new) = (Rules::new("store", 1..=1), Rules::new("store", 1..=3));
+        let old = Rules::new("store", 1..=1);
+        let new = Rules::new("store", 1..=3);
         let in_force = store(1);
         let next = |members: &[Option<&Rules>]| new.next(Some(&in_force), members, false);
         assert_eq!(next(&[Some(&new), Some(&new)]), Next::Ready(store(2)));
@@ -261,7 +265,8 @@ mod tests {
 
     #[test]
     fn new_cluster_starts_at_the_oldest_version_that_all_members_support() {
-        let (early, late) = (Rules::new("store", 1..=3), Rules::new("store", 2..=3));
+        let early = Rules::new("store", 1..=3);
+        let late = Rules::new("store", 2..=3);
         let next = |members: &[Option<&Rules>], is_new| early.next(None, members, is_new);
         assert_eq!(next(&[Some(&early), Some(&late)], true), Next::Ready(store(2)));
         let other = Rules::new("store", 1..=1);
@@ -275,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_state_machine_can_be_renamed() {
-        let (old, new) = (Rules::new("map", 1..=2), Rules::new("shop", 2..=2).formerly("map"));
+        let old = Rules::new("map", 1..=2);
+        let new = Rules::new("shop", 2..=2).formerly("map");
         let in_force = RulesInForce::new("map", 2);
         assert_eq!(new.check(&in_force), Ok(()));
         assert!(old.is_same_machine(&new) && new.is_same_machine(&old));

@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn flows_get_equal_bytes_whatever_the_size_of_their_items() {
-        let (mut queue, mut served) = (FairQueue::default(), [0_usize; 3]);
+        let mut queue = FairQueue::default();
+        let mut served = [0_usize; 3];
         // The last flow underestimates its items.
         let sizes = [(1000, 0), (50_000, 0), (1000, 99_000)];
         for (flow, (bytes, _)) in sizes.into_iter().enumerate() {

@@ -280,11 +280,13 @@ mod tests {
     #[test]
     fn map_matches_btree_map_and_clones_are_isolated() {
         let mut draws = Seed::new(1).stream("shared map", 0);
-        let (mut shared, mut plain) = (SharedMap::default(), BTreeMap::new());
+        let mut shared = SharedMap::default();
+        let mut plain = BTreeMap::new();
         let mut copies = Vec::new();
         for step in 0..20_000_u64 {
             // The map grows, shrinks until it is almost empty, and grows again.
-            let (key, grows) = (draws.below(3000), step % 8000 < 5000);
+            let key = draws.below(3000);
+            let grows = step % 8000 < 5000;
             if draws.chance(if grows { 4 } else { 1 }, 5) {
                 if step % 2 == 0 {
                     assert_eq!(shared.insert(key, step), plain.insert(key, step));

@@ -422,7 +422,8 @@ mod tests {
     #[test]
     fn client_has_lost_its_access_only_if_most_nodes_refuse_it() {
         for (refusing, is_refused) in [([1, 1, 1], false), ([1, 2, 1], true)] {
-            let (mut call, mut nodes) = (query(), nodes());
+            let mut call = query();
+            let mut nodes = nodes();
             for node in refusing {
                 call.answered(
                     NOW,
@@ -439,7 +440,8 @@ mod tests {
 
     #[test]
     fn revocation_at_one_node_does_not_end_a_request_that_another_accepts() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         for _ in 0..4 {
             assert_eq!(rejected(&mut call, &mut nodes, 1, revoked()), Next::Pause);
             assert_eq!(rejected(&mut call, &mut nodes, 2, Rejection::Unconfirmed), Next::Pause);
@@ -451,7 +453,8 @@ mod tests {
 
     #[test]
     fn node_that_confirms_the_refusal_of_a_majority_is_not_avoided() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         for node in [1, 2, 3] {
             rejected(&mut call, &mut nodes, node, revoked());
         }
@@ -472,7 +475,8 @@ mod tests {
     #[test]
     fn node_that_is_out_of_service_does_not_dispute_a_revocation() {
         for rejection in [Rejection::NotFormed, Rejection::Halted] {
-            let (mut call, mut nodes) = (command(), Nodes::new((1..=4).map(name).collect()));
+            let mut call = command();
+            let mut nodes = Nodes::new((1..=4).map(name).collect());
             call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
             assert_eq!(rejected(&mut call, &mut nodes, 4, rejection), Next::Pause);
             for node in [1, 3, 1] {
@@ -484,7 +488,8 @@ mod tests {
 
     #[test]
     fn first_redirect_is_followed_immediately_and_the_next_after_a_backoff() {
-        let (mut call, mut nodes) = (command(), nodes());
+        let mut call = command();
+        let mut nodes = nodes();
         assert_eq!(rejected(&mut call, &mut nodes, 1, hint(2)), Next::AtOnce);
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(2)));
         assert_eq!(rejected(&mut call, &mut nodes, 2, hint(1)), Next::Pause);
@@ -493,7 +498,8 @@ mod tests {
 
     #[test]
     fn a_command_is_not_retried_at_a_busy_leader_shortly_before_its_deadline() {
-        let (mut call, mut nodes) = (command(), nodes());
+        let mut call = command();
+        let mut nodes = nodes();
         call.begin(NOW, &mut nodes).unwrap();
         let mut busy = |seconds| {
             let reply = Reply::Rejected(Rejection::Busy);
@@ -505,7 +511,8 @@ mod tests {
 
     #[test]
     fn a_rejected_command_is_not_sent_again_just_before_its_deadline() {
-        let (mut call, mut nodes) = (command(), nodes());
+        let mut call = command();
+        let mut nodes = nodes();
         call.begin(NOW, &mut nodes).unwrap();
         rejected(&mut call, &mut nodes, 1, hint(2));
         let last = call.begin(call.until() - Duration::from_millis(5), &mut nodes);
@@ -514,7 +521,8 @@ mod tests {
 
     #[test]
     fn redirect_to_the_same_node_is_ignored() {
-        let (mut call, mut nodes) = (command(), nodes());
+        let mut call = command();
+        let mut nodes = nodes();
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(1)));
         assert_eq!(rejected(&mut call, &mut nodes, 1, hint(1)), Next::Pause);
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(2)));
@@ -523,7 +531,8 @@ mod tests {
     #[test]
     fn avoided_nodes_are_tried_if_all_others_are_out_of_service() {
         for (rejection, next) in [(Rejection::NotFormed, 1), (Rejection::Halted, 1), (hint(3), 3)] {
-            let (mut call, mut nodes) = (query(), nodes());
+            let mut call = query();
+            let mut nodes = nodes();
             for node in [1, 2] {
                 assert_eq!(call.begin(NOW, &mut nodes), Ok(name(node)));
                 call.answered(NOW, &name(node), Err(Failure::NotSent("no route".to_owned())), &mut nodes);
@@ -537,7 +546,8 @@ mod tests {
     #[test]
     fn query_fails_over_from_a_busy_or_partitioned_node() {
         for rejection in [Rejection::Unconfirmed, Rejection::Busy] {
-            let (mut call, mut nodes) = (query(), nodes());
+            let mut call = query();
+            let mut nodes = nodes();
             nodes.prefer(Some(name(2)));
             assert_eq!(rejected(&mut call, &mut nodes, 2, rejection), Next::Pause);
             assert_eq!(call.begin(NOW, &mut nodes), Ok(name(1)));
@@ -546,7 +556,8 @@ mod tests {
 
     #[test]
     fn unreachable_node_is_tried_last() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         let failed = || Err(Failure::NotSent("it does not answer".to_owned()));
         let mut asked = Vec::new();
         for _ in 0..4 {
@@ -572,7 +583,8 @@ mod tests {
         assert_matches!(next, Next::Done(Err(ClientError::Unknown(_))));
         let ticket = Ticket { session: LogIndex::new(5), number: 1, oldest: 1 };
         let once = Request::Propose(Proposal::Once { ticket, command: Bytes::from("a") });
-        let (mut once, mut nodes) = (call(&once), nodes());
+        let mut once = call(&once);
+        let mut nodes = nodes();
         assert_eq!(once.answered(NOW, &name(1), lost(), &mut nodes), Next::Pause);
         assert_matches!(
             rejected(&mut once, &mut nodes, 2, Rejection::Forbidden),
@@ -592,7 +604,8 @@ mod tests {
 
     #[test]
     fn the_outcome_of_a_query_is_never_unknown() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         let lost = Err(Failure::Lost("the connection broke".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), lost, &mut nodes), Next::Pause);
         let late = call.begin(call.until(), &mut nodes);
@@ -601,7 +614,8 @@ mod tests {
 
     #[test]
     fn request_fails_when_all_nodes_reject_the_certificate() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         let refused = || Err(Failure::Refused("expired".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), refused(), &mut nodes), Next::Pause);
         assert_eq!(call.answered(NOW, &name(2), refused(), &mut nodes), Next::Pause);
@@ -611,7 +625,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_down_does_not_hide_that_another_one_rejects_the_certificate() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         call.answered(NOW, &name(1), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
         call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
         let why = "node2:9093: down; node1:9093: revoked".to_owned();
@@ -620,7 +635,8 @@ mod tests {
 
     #[test]
     fn only_the_first_attempt_of_a_query_goes_to_the_in_process_node() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         nodes.set_own(name(3));
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(3)));
         assert_eq!(rejected(&mut call, &mut nodes, 3, Rejection::Unconfirmed), Next::Pause);
@@ -633,7 +649,8 @@ mod tests {
 
     #[test]
     fn failure_of_the_in_process_node_keeps_the_preferred_node() {
-        let (mut call, mut nodes) = (query(), nodes());
+        let mut call = query();
+        let mut nodes = nodes();
         nodes.set_own(name(3));
         nodes.prefer(Some(name(2)));
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(3)));
@@ -643,7 +660,8 @@ mod tests {
 
     #[test]
     fn redirect_does_not_revive_a_command_with_an_unknown_outcome() {
-        let (mut call, mut nodes) = (command(), nodes());
+        let mut call = command();
+        let mut nodes = nodes();
         call.answered(NOW, &name(1), Ok(Reply::Unknown), &mut nodes);
         let next = rejected(&mut call, &mut nodes, 1, hint(2));
         assert_matches!(next, Next::Done(Err(ClientError::Unknown(_))));

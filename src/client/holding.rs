@@ -81,7 +81,8 @@ mod tests {
     /// Sets the key at index 2, and follows it while these transactions are executed.
     fn follow(changes: &[&Transaction], is_recovered: bool) -> Result<(), ClientError> {
         let put = Transaction::new().then(Operation::hold("k", "mine"));
-        let (mut map, mut holding) = (KeyValue::default(), Holding::new(Bytes::from("k"), LogIndex::new(2)));
+        let mut map = KeyValue::default();
+        let mut holding = Holding::new(Bytes::from("k"), LogIndex::new(2));
         let in_session =
             |index| Context { session: Some(LogIndex::new(1)), ..Context::new(index, SYSTEM_KEYS) };
         let mut index = LogIndex::new(2);

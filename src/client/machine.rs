@@ -282,7 +282,8 @@ impl ClientMachine {
         };
         pending.attempt += 1;
         pending.sent_to = Some(to.clone());
-        let (attempt, until) = (pending.attempt, pending.call.until());
+        let attempt = pending.attempt;
+        let until = pending.call.until();
         // A lease must have time for a renewal at another node.
         let first = match &pending.kind {
             Kind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {

@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn namespaces_isolate_equal_keys() {
-        let (mut map, mut index) = (KeyValue::default(), 1);
+        let mut map = KeyValue::default();
+        let mut index = 1;
         let mut transact = |namespace: &Namespace, transaction: Transaction| {
             index += 1;
             let context = Context::new(LogIndex::new(index), SYSTEM_KEYS);

@@ -55,7 +55,9 @@ impl Nodes {
     /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
-        let (own_after, avoided, out_of_service) = (Instant::ORIGIN, SortedMap::new(), BTreeSet::new());
+        let own_after = Instant::ORIGIN;
+        let avoided = SortedMap::new();
+        let out_of_service = BTreeSet::new();
         let configured = addresses.len();
         Nodes {
             addresses,

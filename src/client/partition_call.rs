@@ -71,8 +71,8 @@ impl PartitionCall {
             PartitionRequest::Consume(consume) => (true, consume.wait, Duration::MAX),
             PartitionRequest::Offsets => (true, Duration::ZERO, Duration::MAX),
         };
-        let (attempts, is_write) =
-            (Attempts::new(may_repeat), matches!(request, PartitionRequest::Produce(_)));
+        let attempts = Attempts::new(may_repeat);
+        let is_write = matches!(request, PartitionRequest::Produce(_));
         PartitionCall {
             attempts,
             is_write,
@@ -188,7 +188,8 @@ impl PartitionCall {
             Err(Failure::Lost(why)) => (why, true),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {
-                let (length, limit) = (to_u64(length), to_u64(REQUEST_BYTES_MAX));
+                let length = to_u64(length);
+                let limit = to_u64(REQUEST_BYTES_MAX);
                 let error = PartitionRequestError::TooLarge { length, limit };
                 return Some(Err(self.over(Unanswered::Refused(error))));
             }
@@ -317,7 +318,9 @@ mod tests {
 
     /// A batch, which is sent for ten seconds, and repeated for five.
     fn batch(stamp: Option<Stamp>) -> PartitionCall {
-        let (acks, timeout, records) = (Acks::All, Duration::from_secs(1), bytes::Bytes::new());
+        let acks = Acks::All;
+        let timeout = Duration::from_secs(1);
+        let records = bytes::Bytes::new();
         let request = PartitionRequest::Produce(Produce { acks, timeout, count: 1, stamp, records });
         PartitionCall::new(&request, at(10_000), Duration::from_secs(5))
     }

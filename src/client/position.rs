@@ -200,7 +200,8 @@ mod tests {
     const RELEASED_BYTES: [u8; 8] = [8, 0, 100, 1, 1, 0, 1, 1];
 
     fn position() -> RecordPosition {
-        let (partition, epoch) = (PartitionId { topic: TopicId::new(8), number: 0 }, LeaderEpoch::new(1));
+        let partition = PartitionId { topic: TopicId::new(8), number: 0 };
+        let epoch = LeaderEpoch::new(1);
         let mut position = RecordPosition::begin(partition, Offset::default(), epoch);
         position.advance(epoch, Offset::new(100));
         position

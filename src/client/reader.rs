@@ -184,7 +184,8 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let (mut next, cluster) = (self.clone(), self.position.as_ref().and_then(RecordPosition::cluster));
+        let mut next = self.clone();
+        let cluster = self.position.as_ref().and_then(RecordPosition::cluster);
         let step = match (next.advance(cluster, partition, epoch, &answer), &answer, self.offset()) {
             (ReaderStep::Records(_), Ok(Answer::Consumed { batches, .. }), Some(from)) => {
                 match Consumed::decode(batches, from) {
@@ -314,7 +315,8 @@ impl Reader {
         if let Check::Search { high, .. } = self.check {
             return self.search(position, epoch, start.value(), high);
         }
-        let (had, next) = (position.offset(), RecordPosition::begin(position.partition(), start, epoch));
+        let had = position.offset();
+        let next = RecordPosition::begin(position.partition(), start, epoch);
         if had < start && self.start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(Discontinuity::Deleted { had, start }, Reader::resume(next));
         }
@@ -331,7 +333,8 @@ impl Reader {
         }
         self.check = Check::Unchecked;
         let common = Some(position.before(Offset::new(high))).filter(|common| !common.is_bare());
-        let (had, from) = (position.offset(), common.as_ref().map(RecordPosition::offset));
+        let had = position.offset();
+        let from = common.as_ref().map(RecordPosition::offset);
         ReaderStep::Stopped(
             Discontinuity::Differs { had, from },
             common.map_or(Reader::new(StartAt::Earliest), Reader::resume),
@@ -363,7 +366,8 @@ mod tests {
 
     #[test]
     fn position_is_validated_again_in_a_new_leader_epoch() {
-        let (partition, end) = (PartitionId { topic: TopicId::new(1), number: 0 }, Offset::new(5));
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let end = Offset::new(5);
         let offsets =
             Answer::Offsets { start: Offset::new(0), high_watermark: end, end, followers: Vec::new() };
         let mut reader = Reader::new(StartAt::Latest);

@@ -215,7 +215,8 @@ mod tests {
 
     /// Returns a call that was sent, perhaps with a lost answer before.
     fn call(may_have_happened: bool) -> Call {
-        let (ticket, command) = (numbers().ticket(1), Bytes::from("a"));
+        let ticket = numbers().ticket(1);
+        let command = Bytes::from("a");
         let request = Request::Propose(crate::cluster_state::session::Proposal::Once { ticket, command });
         let mut call = Call::new(&request, NOW + core::time::Duration::from_secs(1));
         if may_have_happened {
@@ -278,7 +279,8 @@ mod tests {
 
     #[test]
     fn each_answered_command_renews_the_lease() {
-        let (mut numbers, mut call) = (numbers(), call(false));
+        let mut numbers = numbers();
+        let mut call = call(false);
         let later = NOW + core::time::Duration::from_millis(900);
         call.begin(later, &mut Nodes::new(vec!["node1:9093".parse().unwrap()])).unwrap();
         numbers.answered(later, 1, done(1), &call).unwrap();

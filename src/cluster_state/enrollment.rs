@@ -319,7 +319,8 @@ impl Enrollment {
         }
         match change.clone() {
             Change::Create { key, authority, uses, lifetime } => {
-                let (expires, admitted) = (now.saturating_add(lifetime), Vec::new());
+                let expires = now.saturating_add(lifetime);
+                let admitted = Vec::new();
                 self.tokens
                     .insert(key, Token { authority, expires, uses_left: uses, admitted, is_revoked: false });
             }
@@ -335,7 +336,8 @@ impl Enrollment {
                 let token = self.tokens.get_mut(&newcomer.token).expect("`is_needed` has found the token");
                 token.uses_left -= 1;
                 token.admitted.push(node);
-                let (authority, expires) = (token.authority, now.saturating_add(DAY));
+                let authority = token.authority;
+                let expires = now.saturating_add(DAY);
                 self.admissions.insert(node, Admission { newcomer, authority, certificate: None, expires });
                 self.last = Some(node);
             }

@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn survivor_searches_for_former_members_for_a_limited_time() {
         let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let (start, former) = (ClusterTime::default(), SortedMap::from([(lost, "node2:1".parse().unwrap())]));
+        let start = ClusterTime::default();
+        let former = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
         let loss = Loss::new(None, survivor, start, former, None);
         assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME / 2)).count(), 1);
         assert_eq!(loss.searched_by(survivor, start.after(SEARCH_TIME)).count(), 0);

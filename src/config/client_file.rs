@@ -58,7 +58,8 @@ impl ClientFile {
     /// Fails if the file cannot be read, or if one of its parts is missing or invalid.
     pub fn read(path: &Path) -> Result<ClientFile, CredentialsError> {
         let credentials = CredentialFiles::single(path).read()?;
-        let (mut addresses, mut lineage) = (Vec::new(), None);
+        let mut addresses = Vec::new();
+        let mut lineage = None;
         for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
             // The line is not quoted, because the file has a key.
             let label = line.split_once(':').map(|(label, _)| label.trim());

@@ -39,7 +39,8 @@ impl NodeFile {
     /// run in it.
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
-        let (data, is_in_folder) = (&self.runnable.data_dir, self.path.with_file_name(MARK).exists());
+        let data = &self.runnable.data_dir;
+        let is_in_folder = self.path.with_file_name(MARK).exists();
         let is_unmarked =
             is_in_folder && *data == self.path.with_file_name("data") && !data.join(MARK).exists();
         let is_stranded = self.founding() != Founding::Unrestricted
@@ -52,7 +53,8 @@ impl NodeFile {
     /// Reads the data directory of a node of this cluster.
     #[must_use]
     pub fn data_state(&self, cluster: &ClusterName) -> DataState {
-        let (data, node) = (&self.runnable.data_dir, self.settings.node_id);
+        let data = &self.runnable.data_dir;
+        let node = self.settings.node_id;
         let folder = match (has_store(data), SystemFolder::look(data)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
                 return DataState::Unusable("it is not a directory".to_owned());

@@ -6,7 +6,8 @@ use core::ops::Range;
 pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> Option<String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let (mut block, mut indent) = (0..lines.len(), 0);
+    let mut block = 0..lines.len();
+    let mut indent = 0;
     for name in ["cluster"].into_iter().chain(section) {
         let entry = find(&lines, &block, indent, name).unwrap_or_else(|| {
             lines.insert(block.end, format!("{:indent$}{name}:", ""));

@@ -23,7 +23,8 @@ impl Lines {
     }
 
     fn line(&mut self, key: &str, value: &dyn Display) {
-        let (indent, value) = ("  ".repeat(self.depth), value.to_string());
+        let indent = "  ".repeat(self.depth);
+        let value = value.to_string();
         let space = if value.is_empty() { "" } else { " " };
         writeln!(self.text, "{indent}{key}:{space}{value}").expect("writing to a string cannot fail");
     }
@@ -145,7 +146,8 @@ fn write_gossip(gossip: &GossipSettings, lines: &mut Lines) {
 }
 
 fn write_partitioning(partitioning: &PartitioningSettings, lines: &mut Lines) {
-    let (settings, replicas) = (&partitioning.node.settings, &partitioning.node.replicas);
+    let settings = &partitioning.node.settings;
+    let replicas = &partitioning.node.replicas;
     lines.line("virtual_nodes", &partitioning.virtual_nodes);
     lines.line("replication_factor", &partitioning.replication_factor);
     if let Some(least) = &partitioning.min_in_sync {

@@ -354,7 +354,8 @@ impl Settings {
     /// [`NodeFileError`] if the certificates are unreadable or belong to another cluster.
     pub fn credentials(&self, path: &Path, files: &CredentialFiles) -> Result<Credentials, NodeFileError> {
         let credentials = files.read()?;
-        let (certified, file) = (&credentials.identity().cluster, files.certificate.display());
+        let certified = &credentials.identity().cluster;
+        let file = files.certificate.display();
         let Some(name) = self.name.as_ref().filter(|name| *name != certified) else { return Ok(credentials) };
         let problem = format!(
             "cluster.name is {name}, but {file} is for cluster {certified}: use the certificate of this cluster"
@@ -420,7 +421,8 @@ async fn remember_members(node: Handle, file: NodeFile) {
         if let Reply::Members(members) = reply {
             let addresses =
                 Some(members.members.iter().map(|member| member.address.clone()).collect::<Vec<_>>());
-            let (file, is_first) = (file.clone(), stored.is_none());
+            let file = file.clone();
+            let is_first = stored.is_none();
             if core::mem::replace(&mut stored, addresses.clone()) != addresses {
                 // Both are aids that the node can do without, for example in a read-only directory.
                 let _ = spawn_blocking(move || {

@@ -207,10 +207,12 @@ impl NodeFolder {
         options: &NodeOptions,
     ) -> Result<JoinToken, FolderError> {
         template::check_address(address).map_err(FolderError::Invalid)?;
-        let (lock, data) = (self.lock()?, self.path.join("data"));
+        let lock = self.lock()?;
+        let data = self.path.join("data");
         self.check_no_restore()?;
         self.check_new(&data)?;
-        let (keys, node) = (self.path.join(AUTHORITY), NodeId::new(1).expect("not 0"));
+        let keys = self.path.join(AUTHORITY);
+        let node = NodeId::new(1).expect("not 0");
         if !Authority::exists(&keys) {
             self.create_authority(cluster)?;
         }
@@ -234,7 +236,8 @@ impl NodeFolder {
         }
         let write = || {
             let token = JoinToken::generate(cluster.clone(), authority.hash())?;
-            let (key, authority) = (token.public_key(), token.authority);
+            let key = token.public_key();
+            let authority = token.authority;
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
             self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;

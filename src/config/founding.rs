@@ -75,7 +75,8 @@ impl NodeFile {
 
     /// Writes the founding record for the `init` of an earlier release, and moves it to another `data_dir`.
     pub(super) fn protect(&self, cluster: &ClusterName) -> Result<(), StorageError> {
-        let (data, default) = (&self.runnable.data_dir, self.path.with_file_name("data"));
+        let data = &self.runnable.data_dir;
+        let default = self.path.with_file_name("data");
         if self.is_new_founder() && has_store(data).is_ok_and(|has_store| !has_store) {
             let is_elsewhere = is_unused(&default);
             if is_elsewhere {

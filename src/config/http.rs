@@ -97,7 +97,8 @@ impl Port {
                 sleep(PAUSE).await;
                 continue;
             };
-            let (node, metrics) = (node.clone(), self.metrics.clone());
+            let node = node.clone();
+            let metrics = self.metrics.clone();
             spawn(async move {
                 let answer = service_fn(|request| answer(request, &node, metrics.as_ref()));
                 let mut connection = http1::Builder::new();

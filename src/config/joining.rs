@@ -137,7 +137,8 @@ impl NodeFolder {
         self.check_token(&config.token)?;
         template::check_address(&config.address).map_err(FolderError::Invalid)?;
         let before = fs::read(self.file()).ok();
-        let (mut config, named) = (config.clone(), config.replaces);
+        let named = config.replaces;
+        let mut config = config.clone();
         let key = match self.plan(&config, options).await? {
             Plan::Nothing(joined) => return Ok(joined),
             Plan::Enroll(former) => {
@@ -173,8 +174,9 @@ impl NodeFolder {
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.failed(error))?;
         }
-        let (is_inspected, (former, mut silent_voters)) =
-            (inspection.is_some(), inspection.map(|found| (found.former, found.silent)).unwrap_or_default());
+        let is_inspected = inspection.is_some();
+        let (former, mut silent_voters) =
+            inspection.map(|found| (found.former, found.silent)).unwrap_or_default();
         let replaces = former.map(|former| former.node);
         silent_voters.retain(|voter| Some(*voter) != replaces);
         Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept })
@@ -329,11 +331,13 @@ impl NodeFolder {
         key: Option<String>,
     ) -> Result<(String, Option<Inspection>, Welcome), FolderError> {
         let create = || {
-            let (key, _lock) = (generate_key()?, self.lock()?);
+            let key = generate_key()?;
+            let _lock = self.lock()?;
             self.write(NEXT_KEY, &key).map(|()| key).map_err(|error| self.failed(error))
         };
         let key = key.map_or_else(create, Ok)?;
-        let (began, mut config) = (Instant::now(), config.clone());
+        let began = Instant::now();
+        let mut config = config.clone();
         let environment = || Environment::for_client().map_err(JoinError::Socket);
         let earlier = NodeFile::read(&self.file())
             .ok()

@@ -75,7 +75,8 @@ impl Section {
 /// Returns the limits on connections.
 pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
     let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;
-    let (all, clients) = (limits.connections_max, limits.client_connections_max);
+    let all = limits.connections_max;
+    let clients = limits.client_connections_max;
     match &given.client_connections_max {
         None => limits.client_connections_max = clients.min(all / 4 * 3).max(1),
         Some(line) if clients >= all => {

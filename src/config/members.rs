@@ -53,7 +53,8 @@ impl NodeFile {
         if let Some(lineage) = self.lineage() {
             client.expect_lineage(lineage);
         }
-        let (bind, advertised) = (self.settings.bind_address, self.runnable.advertise_address.clone());
+        let bind = self.settings.bind_address;
+        let advertised = self.runnable.advertise_address.clone();
         let ip = if bind.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind.ip() };
         let listening = SocketAddr::new(ip, bind.port()).to_string().parse().ok();
         if let Some(listening) = listening.filter(|it| *it != advertised && self.runnable.data_dir.exists()) {

@@ -539,7 +539,8 @@ fn gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>,
         return Err(ConfigError { key: key.to_owned(), line, problem });
     }
     let zone = cluster.rack.as_deref().map_or(0, zone_of);
-    let (known_peers, timing) = (known_peers(cluster, given, bind_port)?, gossip_timing(given)?);
+    let known_peers = known_peers(cluster, given, bind_port)?;
+    let timing = gossip_timing(given)?;
     Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
 }
 

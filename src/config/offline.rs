@@ -210,7 +210,8 @@ impl NodeFile {
         &self,
         machine: &impl StateMachine,
     ) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
-        let (owner, folder) = (self.owner()?, SystemFolder::look(&self.runnable.data_dir)?);
+        let owner = self.owner()?;
+        let folder = SystemFolder::look(&self.runnable.data_dir)?;
         if is_being_quarantined(&folder)? {
             let reason = "its quarantine is unfinished; start the node to finish it".to_owned();
             return Err(

@@ -34,7 +34,8 @@ pub fn prepare(
         payloads: given.payloads,
         ..recorder::Settings::in_folder(runnable.data_dir.join(FLIGHTS))
     });
-    let (data_dir, limits) = (runnable.data_dir, settings.connections);
+    let data_dir = runnable.data_dir;
+    let limits = settings.connections;
     NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
 }
 

@@ -59,7 +59,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
 
 /// Parses a sum of terms. A number without a unit must stand alone, and counts `default` milliseconds.
 fn parse_millis(text: &str, default: u64) -> Result<u64, QuantityError> {
-    let (mut rest, mut sum) = (text.trim(), None::<u64>);
+    let mut rest = text.trim();
+    let mut sum = None::<u64>;
     while !rest.is_empty() {
         let (term, after) = Term::split(rest).ok_or(QuantityError::Duration)?;
         let factor = match term.unit.to_ascii_lowercase().as_str() {

@@ -126,7 +126,8 @@ impl NodeFolder {
         };
         check_none_answers(&backup, &credentials, &address)?;
         let survivor = backup.survivor().map_err(BackupError::from)?;
-        let (lineage, policy) = (survivor.lineage(owner.node), survivor.policy().unwrap_or_default());
+        let lineage = survivor.lineage(owner.node);
+        let policy = survivor.policy().unwrap_or_default();
         drop(survivor);
         self.write_credentials(&owner, &Sources { authority, trust, policy }, &text)?;
         // A CA that is mounted read-only stays unmarked.
@@ -242,13 +243,15 @@ impl NodeFolder {
     /// including a configuration file that differs from `text`.
     fn write_credentials(&self, owner: &Owner, sources: &Sources, text: &str) -> Result<(), FolderError> {
         let from = &sources.authority;
-        let (authority, failed) = (Authority::read(from)?, |error| self.failed(error));
+        let authority = Authority::read(from)?;
+        let failed = |error| self.failed(error);
         let earlier = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
         let earlier = earlier.unwrap_or_default();
         let keep = |name: &str| {
-            let (from, to) = (self.path().join(name), earlier.join(name));
+            let from = self.path().join(name);
+            let to = earlier.join(name);
             if from.exists() {
                 fs::create_dir_all(to.parent().unwrap_or(&earlier))?;
                 fs::copy(from, &to)?;
@@ -266,7 +269,8 @@ impl NodeFolder {
             ("ca.pem", sources.trust.clone()),
         ];
         for (name, source) in files {
-            let (path, whole) = (self.path().join(name), fs::read(&source).map_err(failed)?);
+            let path = self.path().join(name);
+            let whole = fs::read(&source).map_err(failed)?;
             let content = if name.ends_with(".key") { whole.clone() } else { read_without_keys(&source)? };
             if fs::read(&path).is_ok_and(|found| found == whole || found == content) {
                 continue;
@@ -281,10 +285,8 @@ impl NodeFolder {
         for (name, caller) in
             [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
-            let (identity, names) = (
-                Identity { caller, cluster: owner.cluster.clone() },
-                [".pem", ".key"].map(|end| name.to_owned() + end),
-            );
+            let identity = Identity { caller, cluster: owner.cluster.clone() };
+            let names = [".pem", ".key"].map(|end| name.to_owned() + end);
             let [certificate, key] = names.clone().map(|name| self.path().join(name));
             let files = CredentialFiles { authority: self.path().join("ca.pem"), certificate, key };
             let is_accepted = |found: Credentials| {

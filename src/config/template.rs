@@ -68,7 +68,8 @@ pub(super) fn basic(shared: &SharedSettings) -> Vec<Setting> {
 }
 
 fn inherited(settings: &Settings) -> Vec<Setting> {
-    let (text, mut section) = (settings.effective(), "");
+    let text = settings.effective();
+    let mut section = "";
     let inherited = text.lines().filter_map(|line| {
         let Some((key, value)) = line.strip_prefix("    ").and_then(|line| line.split_once(": ")) else {
             section = line.trim().trim_end_matches(':');
@@ -227,7 +228,8 @@ pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
     change(text, &missing).unwrap_or_else(|| {
         missing.iter().fold(text.to_owned(), |text, it| {
             change(&text, core::slice::from_ref(it)).unwrap_or_else(|| {
-                let (section, Setting { key, value, .. }) = (it.section.as_deref().unwrap_or_default(), it);
+                let section = it.section.as_deref().unwrap_or_default();
+                let Setting { key, value, .. } = it;
                 tracing::warn!(
                     "the cluster has `{section}.{key}: {value}`, which could not be set in this node's file"
                 );

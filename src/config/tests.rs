@@ -142,7 +142,8 @@ fn partitioning_section_is_parsed_and_validated() {
                 moves_total: 9";
     let text = PUBLISHED.replace("    replication_factor: 3", more).replace("  raft:", "  rack: r1\n  raft:");
     let given = parse(&text).unwrap().partitioning.unwrap();
-    let (settings, default) = (given.node.settings, crate::partition::controller::Settings::default());
+    let settings = given.node.settings;
+    let default = crate::partition::controller::Settings::default();
     assert_eq!((given.min_in_sync, given.node.weight, given.node.rack.as_deref()), (Some(4), 7, Some("r1")));
     assert_eq!(settings.fence_delay, Duration::from_secs(4));
     assert_eq!(settings.silence_max, Duration::from_secs(20));
@@ -261,7 +262,8 @@ fn duplicate_key_is_rejected() {
 fn a_section_without_keys_has_its_defaults() {
     let short = "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:9093\"\n";
     let empty = "  raft:\n  limits:\n    # requests_max: 1\n  gossip:\n  partitioning:\n  recorder:\n";
-    let (without, with) = (parse(short).unwrap(), parse(&format!("{short}{empty}")).unwrap());
+    let without = parse(short).unwrap();
+    let with = parse(&format!("{short}{empty}")).unwrap();
     assert_eq!((&without.gossip, &without.partitioning), (&None, &None));
     assert_eq!(with.gossip.as_ref().map(|gossip| gossip.bind_port), Some(7946));
     assert_eq!(with.partitioning.as_ref().map(|given| given.replication_factor), Some(3));
@@ -325,7 +327,8 @@ fn manual_lists_exactly_the_keys_of_the_parser() {
         accepted.extend(keys.iter().map(|key| format!("{section}.{key}")));
     }
     let listed: BTreeSet<String> = rows_in_the_manual().map(|(key, _)| key.to_owned()).collect();
-    let (missing, unknown) = (&accepted - &listed, &listed - &accepted);
+    let missing = &accepted - &listed;
+    let unknown = &listed - &accepted;
     assert!(missing.is_empty(), "configuration.md lacks {missing:?}");
     assert!(unknown.is_empty(), "configuration.md lists the unknown keys {unknown:?}");
 }

@@ -93,7 +93,8 @@ mod tests {
 
     /// Returns for how many short batches a node is busy after this input.
     fn busy_for(input: &Input, uncommitted: u64) -> Option<u8> {
-        let (commit, last) = (LogIndex::new(7), LogIndex::new(7 + uncommitted));
+        let commit = LogIndex::new(7);
+        let last = LogIndex::new(7 + uncommitted);
         let mut demand = Demand::default();
         demand.note(Instant::ORIGIN, input, || {
             Some(Indexes { last, persisted: last, commit, applied: commit })
@@ -109,7 +110,8 @@ mod tests {
         assert_eq!(busy_for(&write, 1), Some(BUSY_BATCHES));
         assert_eq!(busy_for(&request(Request::Query { query: "get".into() }), 0), Some(BUSY_BATCHES));
         let heartbeat = |context: &'static str| {
-            let (from, term) = (NodeId::new(1).unwrap(), Term::new(1));
+            let from = NodeId::new(1).unwrap();
+            let term = Term::new(1);
             let body = Body::Heartbeat { commit: LogIndex::new(7), context: context.into() };
             Input::Message { from, message: Message::Raft(raft::Message { to: from, term, body }) }
         };

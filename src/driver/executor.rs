@@ -52,7 +52,8 @@ impl ExecutorThread {
 
 /// Makes `work` run in the current tokio runtime and `tracing` span, on whichever thread.
 pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
-    let (runtime, span) = (tokio::runtime::Handle::try_current().ok(), tracing::Span::current());
+    let runtime = tokio::runtime::Handle::try_current().ok();
+    let span = tracing::Span::current();
     move || {
         let _inside = runtime.as_ref().map(tokio::runtime::Handle::enter);
         span.in_scope(work)

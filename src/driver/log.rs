@@ -107,7 +107,8 @@ fn leader(standing: &SoftState) {
 }
 
 fn members(membership: &Membership) {
-    let (voters, learners) = (numbers(membership.voters()), numbers(membership.learners()));
+    let voters = numbers(membership.voters());
+    let learners = numbers(membership.learners());
     tracing::info!(?voters, ?learners, is_joint = membership.is_joint(), "the members have changed");
 }
 
@@ -144,11 +145,13 @@ fn delta(delta: Delta, metadata: &Metadata) {
         tracing::debug!(?delta);
         return;
     };
-    let (topic, partition) = (metadata.topic(id.topic).map(|topic| topic.spec.name.as_str()), id.number);
+    let topic = metadata.topic(id.topic).map(|topic| topic.spec.name.as_str());
+    let partition = id.number;
     if matches!(delta, Delta::MayHaveLost(_)) {
         tracing::warn!(topic, partition, "the new leader may lack acknowledged records");
     } else if let Some(record) = metadata.partition(id) {
-        let (leader, epoch) = (record.leader.map(NodeId::value), record.leader_epoch.value());
+        let leader = record.leader.map(NodeId::value);
+        let epoch = record.leader_epoch.value();
         tracing::debug!(topic, partition, leader, epoch, in_sync = ?record.in_sync, "a partition has changed");
     }
 }

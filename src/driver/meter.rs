@@ -71,7 +71,8 @@ pub struct Metric {
 /// Returns the descriptions of all metrics, by section.
 #[must_use]
 pub fn list() -> Vec<Metric> {
-    let (mut section, mut metrics) = ("", Vec::new());
+    let mut section = "";
+    let mut metrics = Vec::new();
     for line in TABLE.lines() {
         section = line.strip_prefix("## ").unwrap_or(section);
         let cells = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |"));
@@ -347,7 +348,9 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
 
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
     let led = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
-    let (mut leading, mut under_replicated, mut below_min) = (0, 0, 0);
+    let mut leading = 0;
+    let mut under_replicated = 0;
+    let mut below_min = 0;
     let racks = Racks::of(metadata);
     for (id, view) in led.map(|(id, replica)| (id, replica.view())) {
         let factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);

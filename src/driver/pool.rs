@@ -67,7 +67,8 @@ impl Pool {
     }
 
     fn add_thread(&self, idle_time: Duration) -> std::io::Result<()> {
-        let (shared, alive) = (Arc::clone(&self.shared), self.alive.clone());
+        let shared = Arc::clone(&self.shared);
+        let alive = self.alive.clone();
         let work = move || {
             while let Some(job) = next(&shared, idle_time) {
                 job();

@@ -168,7 +168,8 @@ impl Recorder {
 
     /// Writes the recorded steps to a file on a separate thread.
     fn write_in_background(&mut self, reason: Reason, by: Vec<FlightSender>) {
-        let (settings, wanted) = (self.settings.clone(), Arc::clone(&self.wanted));
+        let settings = self.settings.clone();
+        let wanted = Arc::clone(&self.wanted);
         wanted.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
         let write = move || {
@@ -283,7 +284,8 @@ fn save(folder: &Path, tape: Tape) -> io::Result<Written> {
     fs::create_dir_all(folder)?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let name = format!("node{}-{:013}{ENDING}", tape.node(), since.as_millis());
-    let (path, partial) = (folder.join(&name), folder.join(format!("{name}.partial")));
+    let path = folder.join(&name);
+    let partial = folder.join(format!("{name}.partial"));
     let write = || {
         let open = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
         let mut file = open?;

@@ -106,13 +106,15 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let runtime =
         Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
     let threads = Arc::new(Threads::default());
-    let (task, shared) = (runtime.spawn(future), Arc::clone(&threads));
+    let task = runtime.spawn(future);
+    let shared = Arc::clone(&threads);
     let (sender, ended) = mpsc::channel();
     runtime.spawn(async move {
         let _ = sender.send(task.await);
         shared.finish();
     });
-    let (own, shared) = (Arc::clone(&runtime), Arc::clone(&threads));
+    let own = Arc::clone(&runtime);
+    let shared = Arc::clone(&threads);
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
     let primary = primary.spawn(move || shared.run_primary(&own))?;
     threads.stand_by(&runtime);
@@ -235,7 +237,8 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let (release, released) = mpsc::channel();
-        let ((begins, has_begun), (reports, reported)) = (oneshot::channel(), oneshot::channel());
+        let (begins, has_begun) = oneshot::channel();
+        let (reports, reported) = oneshot::channel();
         assert!(defer(Box::new(move || {
             begins.send(()).unwrap();
             released.recv().unwrap_err();

@@ -47,7 +47,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn step_that_is_due_waits_only_for_the_other_tasks() {
         tokio::time::advance(Duration::from_micros(1500)).await;
-        let (began, other) = (Instant::now(), tokio::spawn(async {}));
+        let began = Instant::now();
+        let other = tokio::spawn(async {});
         Timer::new().wait(Due::Now).await;
         assert!(other.is_finished() && began.elapsed().is_zero());
     }
@@ -55,7 +56,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn timer_fires_at_its_last_deadline() {
         for abandoned in [2, 5, 9].map(Duration::from_secs) {
-            let (mut timer, began) = (Timer::new(), Instant::now());
+            let mut timer = Timer::new();
+            let began = Instant::now();
             timeout(Duration::from_secs(1), timer.wait(Due::At(began + abandoned))).await.unwrap_err();
             timer.wait(Due::At(began + Duration::from_secs(5))).await;
             assert_eq!(began.elapsed(), Duration::from_secs(5));

@@ -133,7 +133,8 @@ pub(super) enum Digests {
 
 impl Digests {
     fn hash(&self, bytes: &[u8]) -> ([u8; 8], usize) {
-        let (mut digest, count) = ([0; 8], bytes.len().min(8));
+        let mut digest = [0; 8];
+        let count = bytes.len().min(8);
         match self {
             Digests::Lengths => return (digest, 0),
             Digests::Hashed(key) => digest = key.hash(bytes),
@@ -207,7 +208,9 @@ mod tests {
     /// Checks that a payload and its replacement have the same length and the same digest, and that another payload
     /// has another digest.
     fn is_kept(what: &str, bytes: &[u8], other: &[u8], write: fn(&dyn Disguise, &[u8]) -> Cover) {
-        let (hashes, digests, masked) = (Hashes::new(KEY), Digests::Hashed(KEY), Digests::Disguised);
+        let hashes = Hashes::new(KEY);
+        let digests = Digests::Hashed(KEY);
+        let masked = Digests::Disguised;
         let disguise = write(&hashes, bytes);
         assert_eq!(disguise.as_ref().len(), bytes.len(), "{what}");
         assert_eq!(write(&digests, bytes), write(&masked, disguise.as_ref()), "{what}");

@@ -76,7 +76,8 @@ impl Flight {
         let (format, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
         let (length, rest) = rest.split_first().ok_or(FlightError::Damaged)?;
         let (version, mut rest) = rest.split_at_checked(usize::from(*length)).ok_or(FlightError::Damaged)?;
-        let (format, version) = (u32::from_le_bytes(*format), String::from_utf8_lossy(version).into_owned());
+        let format = u32::from_le_bytes(*format);
+        let version = String::from_utf8_lossy(version).into_owned();
         if format != FLIGHT_FORMAT || version != VERSION {
             return Err(FlightError::OtherVersion { version, format });
         }

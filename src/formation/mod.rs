@@ -412,7 +412,8 @@ impl Formation {
                     // This must be durable. Otherwise the node would found a second cluster if it restarted without a
                     // connection to the first. The leader rejects a joining node that has a member's ID and another
                     // disk.
-                    let (cluster, token) = (theirs.clone(), self.draw_token());
+                    let cluster = theirs.clone();
+                    let token = self.draw_token();
                     self.record(FormationState::Joining { cluster, token, repairs: false });
                 }
                 self.refuse(refusal);
@@ -545,7 +546,8 @@ impl Formation {
                     agreed.insert(*peer);
                 }
                 Some(theirs) => {
-                    let (theirs, ours) = (theirs.clone(), ours.clone());
+                    let theirs = theirs.clone();
+                    let ours = ours.clone();
                     return Err(Refusal::OtherVoters { peer: *peer, theirs, ours });
                 }
                 None => {}
@@ -571,7 +573,8 @@ impl Formation {
                 FormationState::Formed(theirs)
                 | FormationState::Joined { cluster: theirs, .. }
                 | FormationState::Pledged(theirs) => {
-                    let (theirs, ours) = (theirs.clone(), ours.clone());
+                    let theirs = theirs.clone();
+                    let ours = ours.clone();
                     return Err(Refusal::OtherVoters { peer: *peer, theirs, ours });
                 }
                 FormationState::Fresh
@@ -680,7 +683,8 @@ impl Machine for Formation {
                 if let (None, FormationState::Joining { cluster, token, .. }) =
                     (&self.recording, &self.standing)
                 {
-                    let (cluster, token) = (cluster.clone(), *token);
+                    let cluster = cluster.clone();
+                    let token = *token;
                     self.record(FormationState::Joined { cluster, token });
                 }
             }

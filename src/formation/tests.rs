@@ -80,7 +80,8 @@ fn wiped_node_never_pledges_even_with_all_peers_identified() {
 fn node_does_not_pledge_if_peer_pledged_different_voters() {
     let mut machine = fresh_with_identified_peers();
     hear(&mut machine, 2, FormationState::Fresh);
-    let (theirs, ours) = (set(&[3, 4]), set(&[1, 2, 3]));
+    let theirs = set(&[3, 4]);
+    let ours = set(&[1, 2, 3]);
     let refused = hear(&mut machine, 3, FormationState::Pledged(theirs.clone()));
     assert_eq!(refused, [Output::Refused(Refusal::OtherVoters { peer: node(3), theirs, ours })]);
 }
@@ -170,7 +171,8 @@ fn a_node_does_not_pledge_before_every_peer_names_the_same_voters() {
         message: Message::Answer { standing: FormationState::Fresh, names },
     };
     assert_eq!(handle(&mut machine, say(None)), [], "it does not know its peers yet");
-    let (theirs, ours) = (set(&[3, 4]), set(&[1, 2, 3]));
+    let theirs = set(&[3, 4]);
+    let ours = set(&[1, 2, 3]);
     let refusal = Refusal::OtherVoters { peer: node(3), theirs: theirs.clone(), ours };
     assert_eq!(handle(&mut machine, say(Some(theirs))), [Output::Refused(refusal)]);
     let pledge = Output::Record(FormationState::Pledged(set(&[1, 2, 3])));
@@ -249,7 +251,8 @@ fn join_rejection_is_reported_once() {
 fn peer_list_change_after_pledge_is_rejected() {
     let mut machine = start(FormationState::Pledged(set(&[1, 2, 3])));
     identify(&mut machine, 2, 2);
-    let (pledged, found) = (set(&[1, 2, 3]), set(&[1, 2, 4]));
+    let pledged = set(&[1, 2, 3]);
+    let found = set(&[1, 2, 4]);
     let refusal = Refusal::PledgedToOthers { pledged, found };
     assert_eq!(identify(&mut machine, 3, 4), [Output::Refused(refusal)]);
 }
@@ -361,7 +364,8 @@ fn wait(machine: &mut Formation, until: Instant) -> Vec<Output> {
 
 #[test]
 fn node_without_peers_bootstraps_after_reaching_itself() {
-    let (mut machine, later) = (founder(), Instant::ORIGIN + LISTENING_TIME);
+    let mut machine = founder();
+    let later = Instant::ORIGIN + LISTENING_TIME;
     assert_eq!(wait(&mut machine, later), []);
     machine.handle(later, Input::Identified { name: peer(1), node: node(1) });
     assert_eq!(machine.poll(), Some(Output::Record(FormationState::Pledged(set(&[1])))));
@@ -374,7 +378,8 @@ fn founder_with_peers() -> Formation {
 
 #[test]
 fn node_waits_for_dns_caches_after_failed_address_check() {
-    let (mut machine, later) = (founder(), Instant::ORIGIN + LISTENING_TIME);
+    let mut machine = founder();
+    let later = Instant::ORIGIN + LISTENING_TIME;
     machine.note_unreached(Instant::ORIGIN, &peer(1));
     let refused = Output::Refused(Refusal::NotAtItsAddress { address: peer(1) });
     assert_eq!(wait(&mut machine, later), [refused]);

@@ -79,7 +79,8 @@ pub(super) fn settle(node: &mut Node<KeyValue>) -> Vec<Output> {
 
 /// Works as [`settle`], but the disk gives this answer to each snapshot.
 pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Output> {
-    let (mut outputs, mut disk) = (Vec::new(), cluster::Disk::default());
+    let mut outputs = Vec::new();
+    let mut disk = cluster::Disk::default();
     disk.forgets = true;
     while let Some(output) = node.poll() {
         outputs.extend(disk.accept(output));
@@ -602,7 +603,8 @@ fn unsolicited_vote_is_dropped_while_entries_await_ready() {
 #[test]
 fn snapshot_is_not_saved_until_previous_one_is_durably_referenced() {
     let mut node = follower();
-    let (mut saved, mut write) = (0, None);
+    let mut saved = 0;
+    let mut write = None;
     for part in parts_at(20).0.into_iter().chain(parts_at(40).0) {
         node.handle(node.core.cx.now, Input::Message { from: id(2), message: part });
         while let Some(output) = node.poll() {

@@ -36,7 +36,8 @@ const fn table() -> [u64; STEPS + 1] {
 const fn log2_of_mantissa(argument: u64) -> u64 {
     // 62 fractional bits, so that rounding stays below the last bit of the result.
     let mut mantissa = widen(argument) << 30;
-    let (mut result, mut bit) = (0, 0);
+    let mut result = 0;
+    let mut bit = 0;
     while bit < FRACTION {
         mantissa = (mantissa * mantissa) >> 62;
         result <<= 1;

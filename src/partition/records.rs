@@ -188,7 +188,9 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     if opaque_header(bytes).is_some() {
         return Some(vec![&bytes[OPAQUE_HEADER_BYTES..]]);
     }
-    let (mut rest, mut is_key, mut parts) = (&bytes[8..], true, Vec::new());
+    let mut rest = &bytes[8..];
+    let mut is_key = true;
+    let mut parts = Vec::new();
     while !rest.is_empty() {
         let length = usize::try_from(u32::from_le_bytes(*rest.first_chunk()?)).ok()?;
         let length = if is_key { length.saturating_sub(1) } else { length };

@@ -109,7 +109,8 @@ impl Rendezvous {
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();
         candidates.sort_unstable_by(|a, b| b.order(a));
-        let (mut chosen, mut passed): (Vec<Candidate<'_>>, Vec<Candidate<'_>>) = (Vec::new(), Vec::new());
+        let mut chosen: Vec<Candidate<'_>> = Vec::new();
+        let mut passed: Vec<Candidate<'_>> = Vec::new();
         for candidate in candidates {
             if chosen.len() == count {
                 break;

@@ -121,7 +121,9 @@ impl Chunks {
 
     fn add(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds, written: WallSeconds) {
         let contradicted_by = self.contradiction(time);
-        let (bytes, began, latest) = (u64::from(length), time, written);
+        let bytes = u64::from(length);
+        let began = time;
+        let latest = written;
         let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
         let falls = time < self.last;
         self.note_times(&new);
@@ -232,7 +234,8 @@ impl Chunks {
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
     pub(crate) fn search(&self, time: WallSeconds) -> Range<Offset> {
-        let (mut part, mut highest) = (Offset::default()..Offset::default(), WallSeconds::default());
+        let mut part = Offset::default()..Offset::default();
+        let mut highest = WallSeconds::default();
         for chunk in self.all.iter().filter(|chunk| chunk.began != WallSeconds::UNKNOWN) {
             if time <= chunk.began {
                 let continues = part.end == chunk.first || chunk.first == self.all[0].first;
@@ -294,7 +297,8 @@ impl Chunks {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
         let is_open = |chunk: &&Chunk| chunk.end > keep.committed;
         let open: u64 = self.all.iter().rev().take_while(is_open).map(|chunk| chunk.bytes).sum();
-        let (mut left, mut start) = (self.bytes - open, None);
+        let mut left = self.bytes - open;
+        let mut start = None;
         let mut credible = self.all.iter().filter(|chunk| keep.believes(chunk)).peekable();
         for chunk in self.all.iter().take_while(|chunk| keep.may_drop(chunk)) {
             left -= chunk.bytes;
@@ -486,7 +490,8 @@ mod tests {
         let chunks = stamped(&times);
         let found = |time: u32| {
             let part = chunks.search(WallSeconds(time));
-            let (start, end) = (to_usize(part.start.value()), to_usize(part.end.value()));
+            let start = to_usize(part.start.value());
+            let end = to_usize(part.end.value());
             start + times[start..end].partition_point(|own| *own < time)
         };
         assert_eq!([0, 4050, 5000].map(found), [0; 3]);
@@ -518,7 +523,8 @@ mod tests {
     #[test]
     fn new_batch_does_not_expire_by_its_timestamp() {
         let hour = keep(Retention { bytes: None, seconds: Some(3600) }, 900_000);
-        let (mut old, mut new) = (Chunks::default(), Chunks::default());
+        let mut old = Chunks::default();
+        let mut new = Chunks::default();
         old.push(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         new.push_new(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         for chunks in [&mut old, &mut new] {

@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn removal_splits_ranges_and_leaves_other_partitions_alone() {
         let [first, second] = [0, 1].map(|number| PartitionId { topic: TopicId::new(1), number });
-        let (mut ranges, between) = (Ranges::default(), |start, end| Offset::new(start)..Offset::new(end));
+        let mut ranges = Ranges::default();
+        let between = |start, end| Offset::new(start)..Offset::new(end);
         for (partition, start, end) in [(first, 0, 10), (second, 0, 4), (second, 4, 6), (second, 6, 20)] {
             ranges.insert(partition, between(start, end));
         }

@@ -70,7 +70,8 @@ mod tests {
     #[tokio::test]
     async fn tasks_wake_in_the_same_order_every_time() {
         let order = async || {
-            let (signal, mut tasks) = (Signal::new(false), tokio::task::JoinSet::new());
+            let signal = Signal::new(false);
+            let mut tasks = tokio::task::JoinSet::new();
             for number in 0..20 {
                 let signal = signal.clone();
                 tasks.spawn(async move { (signal.raised().await, number) });

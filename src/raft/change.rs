@@ -193,7 +193,8 @@ impl Raft {
     }
 
     fn has_pending_change(&self, matches: impl Fn(&Change) -> bool) -> bool {
-        let (applied, last) = (self.indexes().applied.next(), self.indexes().last);
+        let applied = self.indexes().applied.next();
+        let last = self.indexes().last;
         self.raw.store().changes(applied, last).any(|entry| match entry.content {
             Content::Change(change) => matches(&change),
             Content::Command(_) => false,

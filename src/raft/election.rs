@@ -123,7 +123,8 @@ impl ElectionClock {
     }
 
     pub(super) fn image(&self) -> ClockImage {
-        let (stream, range) = (self.stream.clone(), self.range.clone());
+        let stream = self.stream.clone();
+        let range = self.range.clone();
         ClockImage {
             stream,
             range,
@@ -242,8 +243,8 @@ impl ElectionClock {
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
     fn forgive_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
-        let (due, heartbeat) =
-            (self.due_ticks(now), to_u64(raw.raft.heartbeat_timeout() + self.round.delay(&raw.raft)));
+        let due = self.due_ticks(now);
+        let heartbeat = to_u64(raw.raft.heartbeat_timeout() + self.round.delay(&raw.raft));
         if raw.raft.state == StateRole::Leader && (heartbeat..self.range.end).contains(&due) {
             self.ticked_until = self.ticked_until + ticks(due - heartbeat);
         }

@@ -108,7 +108,8 @@ impl Entries {
     /// Returns how many of the last `count` entries before position `end` fit into `bytes`.
     pub(super) fn fitting(&self, end: usize, count: usize, bytes: u64) -> usize {
         let first = end.saturating_sub(count);
-        let (mut start, mut left) = (end, bytes);
+        let mut start = end;
+        let mut left = bytes;
         while start > first {
             let last = start - 1 + self.forgotten;
             let Some(chunk) = self.chunks.get(last / CHUNK) else { break };
@@ -311,7 +312,9 @@ mod tests {
     proptest! {
         #[test]
         fn chunked_entries_match_a_vec_and_clones_are_independent(acts in acts()) {
-            let (mut entries, mut model, mut next) = (Entries::default(), Vec::new(), 0);
+            let mut entries = Entries::default();
+            let mut model = Vec::new();
+            let mut next = 0;
             let mut copies = Vec::new();
             for act in acts {
                 match act {
@@ -336,7 +339,8 @@ mod tests {
                 prop_assert_eq!(entries.back().map(|last| last.index), model.last().copied());
                 let held: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(length_of).sum();
                 prop_assert_eq!(entries.bytes(), held);
-                let (most, room) = (entries.len() / 3 * 2, held / 2);
+                let most = entries.len() / 3 * 2;
+                let room = held / 2;
                 let longest = (0..=most).rev().find(|count| {
                     let end = entries.len();
                     entries.from(end - count).map(length_of).sum::<u64>() <= room

@@ -286,7 +286,8 @@ impl Storage for Log {
         }
         let wanted = end.saturating_sub(start).min(if is_used_up { ENTRIES_AT_LEAST } else { usize::MAX });
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
-        let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+        let mut entries = Vec::new();
+        let mut bytes = 0_u64;
         for entry in self.entries.from(start).take(wanted) {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.

@@ -76,7 +76,8 @@ fn compacted_leader() -> Raft {
         drain(&mut raft);
     }
     raft.handle(Instant::ORIGIN, Input::Applied(LogIndex::new(6)));
-    let (at, membership) = (raft.applied_position(), raft.membership().clone());
+    let at = raft.applied_position();
+    let membership = raft.membership().clone();
     raft.handle(Instant::ORIGIN, Input::Compact { at, membership, retained: 0 });
     drain(&mut raft);
     assert_eq!(raft.raw.raft.prs().get(3).unwrap().next_idx, 6);
@@ -141,7 +142,8 @@ fn follower_never_repeats_a_fence() {
 fn read_is_not_confirmed_before_the_leader_has_committed_in_its_term() {
     let mut raft = leader();
     raft.handle(Instant::ORIGIN, Input::ReadIndex(7));
-    let (context, index) = ([1, 1, 7].map(u64::to_le_bytes).concat(), LogIndex::new(3));
+    let context = [1, 1, 7].map(u64::to_le_bytes).concat();
+    let index = LogIndex::new(3);
     assert_eq!(raft.reads.confirm(&context, BIRTH.index), None);
     receive(&mut raft, 2, Body::AppendAccepted { index, commit: BIRTH.index });
     drain(&mut raft);
@@ -150,7 +152,8 @@ fn read_is_not_confirmed_before_the_leader_has_committed_in_its_term() {
 
 #[test]
 fn only_appends_and_heartbeats_count_as_messages_of_a_leader() {
-    let (commit, context) = (BIRTH.index, Bytes::new());
+    let commit = BIRTH.index;
+    let context = Bytes::new();
     let bodies = [
         Body::Append { previous: BIRTH, commit, entries: Vec::new() },
         Body::Heartbeat { commit, context: context.clone() },

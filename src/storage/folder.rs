@@ -448,7 +448,8 @@ mod tests {
     fn synced_write_works_without_dsync() {
         let directory = tempfile::tempdir().unwrap();
         let folder = SystemFolder::of_others(directory.path());
-        let (mut file, mut found) = (folder.create("file").unwrap(), [1; 4]);
+        let mut file = folder.create("file").unwrap();
+        let mut found = [1; 4];
         folder.write_synced(&mut file, 2, b"ab").unwrap();
         file.read(0, &mut found).unwrap();
         assert_eq!(found, *b"\0\0ab");

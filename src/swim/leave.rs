@@ -33,7 +33,8 @@ impl Swim {
         }
         self.raise_epoch_above(self.own.record().epoch);
         self.lifecycle = Lifecycle::Leaving;
-        let (sequences, ends_in) = (Vec::new(), None);
+        let sequences = Vec::new();
+        let ends_in = None;
         self.leave_state = Some(LeaveState { next: self.now, rounds: 0, sequences, acks: 0, ends_in });
         self.announce_leave();
     }

@@ -49,7 +49,8 @@ impl Swim {
         let normal_max = NORMAL_SUSPECTS_MAX.max(self.table.size() / 20);
         let zone_is_gone = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
         if size > normal_max || zone_is_gone {
-            let (timing, n) = (&self.config.timing, self.table.size());
+            let timing = &self.config.timing;
+            let n = self.table.size();
             let elapsed = self.period() * self.roll_call.rounds_with_more_silent_than(normal_max);
             let left = timing.suspicion_longest(n).saturating_sub(elapsed);
             let until = self.now + left.max(timing.suspicion_shortest(n));

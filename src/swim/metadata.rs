@@ -109,7 +109,8 @@ impl Swim {
     pub(super) fn described(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
         let id = fetch.of;
         let Some(place) = self.table.find(id) else { return };
-        let (record, hash) = (self.table.record(place), hash_of(&bytes));
+        let record = self.table.record(place);
+        let hash = hash_of(&bytes);
         let fits = record.metadata_version == version && record.metadata_hash == hash;
         let is_newer = record.boot == fetch.boot && version > self.descriptions.version(id, record.boot);
         if (fits || is_newer) && bytes.len() <= METADATA_MAX {

@@ -164,7 +164,8 @@ impl Swim {
         }
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
-        let (refutation_epoch, silent_until) = (self.own.record.epoch, self.now);
+        let refutation_epoch = self.own.record.epoch;
+        let silent_until = self.now;
         self.own.duplicate = Some(DuplicateProcess {
             boot,
             began: RelativeStart::of(epoch, own),
@@ -208,8 +209,9 @@ impl Swim {
             .min(FIGHT_PAUSE_MAX);
         duplicate.silent_until = now + pause;
         self.stats.refutations += 1;
-        let (boot, id, is_certain) =
-            (duplicate.boot, Some(self.config.id), duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT);
+        let boot = duplicate.boot;
+        let id = Some(self.config.id);
+        let is_certain = duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT;
         self.raise_epoch_above(epoch);
         let refutation_epoch = self.own.record.epoch;
         if let Some(duplicate) = &mut self.own.duplicate {
@@ -272,7 +274,8 @@ impl Swim {
     /// Publishes a changed record with the next epoch.
     fn publish_record(&mut self) {
         self.own.record.epoch = self.own.record.epoch.next();
-        let (record, second) = (self.own.record, self.second());
+        let record = self.own.record;
+        let second = self.second();
         self.table.renew(MemberIndex::OWN, &record, State::Alive, second, &mut self.draws.order);
         self.news.put(&self.table, MemberIndex::OWN);
     }

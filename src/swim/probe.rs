@@ -149,7 +149,9 @@ impl Swim {
         for _ in 0..=SPARED_MAX {
             let place = self.table.next_to_probe(&mut self.draws.probe)?;
             let entry = self.table.entry(place);
-            let (id, epoch, state) = (entry.id(), entry.epoch, entry.state);
+            let id = entry.id();
+            let epoch = entry.epoch;
+            let state = entry.state;
             chosen = Some((id, epoch, self.target_at(place)));
             if state != State::Alive || !self.probing.was_heard(id, recently) {
                 break;
@@ -163,7 +165,10 @@ impl Swim {
     fn ask_others(&mut self) {
         let Some(probe) = &mut self.probing.current else { return };
         probe.ask_others_at = None;
-        let (id, to, sequence, deadline) = (probe.id, probe.to, probe.sequence, probe.deadline);
+        let id = probe.id;
+        let to = probe.to;
+        let sequence = probe.sequence;
+        let deadline = probe.deadline;
         let left = deadline.saturating_since(self.now);
         let trip = self.probing.round_trip.map_or(0, |trip| trip.smoothed / 2);
         let nack_after = (left * 4 / 5).saturating_sub(Duration::from_nanos(trip));

@@ -72,7 +72,8 @@ impl Swim {
         for position in 0..self.relays.all.len() {
             let relay = &mut self.relays.all[position];
             if relay.nack_at.take_if(|at| *at <= self.now).is_some() {
-                let (to, sequence) = (relay.asker, relay.asker_sequence);
+                let to = relay.asker;
+                let sequence = relay.asker_sequence;
                 let body = Body::About { target: relay.target };
                 self.send(to, Kind::Nack, body, sequence, FirstItem::Nothing);
             }

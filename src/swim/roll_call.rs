@@ -89,7 +89,8 @@ impl Swim {
         }
         let places = self.table.places();
         let mut draw = || to_usize(self.draws.roll_call.below(to_u64(places)));
-        let (position, mut stride) = (draw(), draw());
+        let position = draw();
+        let mut stride = draw();
         while greatest_common_divisor(stride, places) != 1 {
             stride += 1;
         }

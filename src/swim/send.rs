@@ -193,7 +193,8 @@ impl Swim {
     /// Returns the state of another member as an update.
     fn update_of(&self, place: MemberIndex) -> Update<'_> {
         let entry = self.table.entry(place);
-        let (id, epoch) = (entry.id(), entry.epoch);
+        let id = entry.id();
+        let epoch = entry.epoch;
         match entry.state {
             State::Alive => {
                 let record = self.table.record(place);
@@ -305,7 +306,8 @@ fn spread_over_zones(
     target_zone: Option<u16>,
 ) -> Vec<MemberIndex> {
     let mut seen: Vec<u16> = target_zone.into_iter().collect();
-    let (mut chosen, mut rest) = (Vec::new(), Vec::new());
+    let mut chosen = Vec::new();
+    let mut rest = Vec::new();
     for place in found {
         let zone = table.zone(place);
         if seen.contains(&zone) {

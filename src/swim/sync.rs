@@ -185,7 +185,8 @@ impl Swim {
 
     /// Returns the entries in all buckets whose hashes differ from `theirs`.
     pub(super) fn differences(&mut self, theirs: &[u64]) -> Answer {
-        let (mut buckets, mut known) = (Vec::new(), Vec::new());
+        let mut buckets = Vec::new();
+        let mut known = Vec::new();
         if theirs.len() == BUCKETS {
             // The first bucket is random, so that entries that do not fit are compared another time.
             let first = to_usize(self.draws.heal.below(256));
@@ -216,7 +217,9 @@ impl Swim {
         known.truncate(KNOWN_MAX * 2);
         known.sort_unstable_by_key(|known| known.id);
         known.dedup_by_key(|known| known.id);
-        let (mut wanted, mut cards, mut accused) = (Vec::new(), Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut cards = Vec::new();
+        let mut accused = Vec::new();
         for theirs in &known {
             match self.weigh(*theirs, from) {
                 Weight::Same => {}

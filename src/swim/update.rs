@@ -135,7 +135,8 @@ impl Swim {
     fn apply_again(&mut self, place: MemberIndex, record: &Record, metadata: Option<&[u8]>) {
         let entry = self.table.entry(place);
         if entry.is_record_outdated {
-            let (state, second) = (entry.state, self.second());
+            let state = entry.state;
+            let second = self.second();
             self.table.renew(place, record, state, second, &mut self.draws.order);
             self.keep_description(record, metadata);
         } else if self.table.is_doubled_by(place, record) {
@@ -186,8 +187,10 @@ impl Swim {
 
     /// Returns the timeout range of a suspicion that begins now.
     fn timeout_range(&self, cause: Cause) -> TimeoutRange {
-        let (timing, n) = (&self.config.timing, self.table.size());
-        let (shortest, longest) = (timing.suspicion_shortest(n), timing.suspicion_longest(n));
+        let timing = &self.config.timing;
+        let n = self.table.size();
+        let shortest = timing.suspicion_shortest(n);
+        let longest = timing.suspicion_longest(n);
         let is_fixed = cause != Cause::Silence || !self.config.caution.confirmation;
         let confirmations = if is_fixed { 0 } else { timing.confirmations(n) };
         TimeoutRange::new(shortest, longest, confirmations)
@@ -292,7 +295,8 @@ impl Swim {
 
     /// Marks a member as dead or left.
     fn declare(&mut self, place: MemberIndex, state: State, epoch: Epoch) {
-        let (before, id) = (self.table.entry(place).state, self.table.entry(place).id());
+        let before = self.table.entry(place).state;
+        let id = self.table.entry(place).id();
         self.suspicions.end(place);
         let second = self.second();
         self.table.set(place, state, epoch, second, &mut self.draws.order);

@@ -317,7 +317,8 @@ impl TestCluster {
         self.kill_process(id).await?;
         let mut builder = self.settings.node(id)?;
         adjust(&mut builder);
-        let (settings, cable) = (Arc::clone(&self.settings), Cable::default());
+        let settings = Arc::clone(&self.settings);
+        let cable = Cable::default();
         cable.set_cut(self.isolated.contains(&id));
         let new_machine = Arc::clone(&self.new_machine);
         let start = move || Process::start(&settings, id, builder, new_machine(id), cable);
@@ -327,7 +328,8 @@ impl TestCluster {
 
     async fn finish_start(&mut self) -> Result<(), TestClusterError> {
         let Some((id, start)) = &mut self.starting else { return Ok(()) };
-        let (id, started) = (*id, start.await);
+        let id = *id;
+        let started = start.await;
         self.starting = None;
         let process = match started {
             Ok(started) => started?,
@@ -519,7 +521,8 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_start_is_an_error() {
-        let (mut cluster, start) = (unstarted(), tokio::spawn(core::future::pending()));
+        let mut cluster = unstarted();
+        let start = tokio::spawn(core::future::pending());
         start.abort();
         cluster.starting = Some((1, start));
         let result = cluster.finish_start().await;

@@ -41,7 +41,9 @@ impl Process {
         if builder.data_dir.exists() {
             while port.socket.recv(&mut [0]).is_ok() {}
         }
-        let (socket, address, attached) = (port.socket.try_clone()?, port.address, cable.clone());
+        let socket = port.socket.try_clone()?;
+        let address = port.address;
+        let attached = cable.clone();
         let open_socket = Arc::new(move |bind: SocketAddr| {
             let environment = if bind == address {
                 Environment::on(socket.try_clone()?)

@@ -90,7 +90,8 @@ impl Settings {
 
     /// Returns the settings with which a node starts.
     pub(super) fn node(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
-        let (bind, node) = (self.port(id).address, NodeId::new(id).expect("there is no port 0"));
+        let bind = self.port(id).address;
+        let node = NodeId::new(id).expect("there is no port 0");
         let peers = self.ids().filter(|peer| *peer != id).map(|peer| self.address(peer)).collect();
         let mut config = Config::new(node, self.address(id), peers);
         // Many unoptimized clusters share the cores of a test host. That must not cause elections.
@@ -109,7 +110,8 @@ impl Settings {
 
 /// Returns settings with which a node registers at once, is fenced soon after a crash, and is never held back for restarting often.
 fn controller_settings() -> controller::Settings {
-    let (short, long) = (Duration::from_millis(100), Duration::from_secs(2));
+    let short = Duration::from_millis(100);
+    let long = Duration::from_secs(2);
     controller::Settings {
         beat_interval: short,
         fence_delay: long,

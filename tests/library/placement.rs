@@ -40,14 +40,16 @@ fn node_and_ring_point_hashes_match_the_golden_values() {
 fn ring_and_rendezvous_key_placement_matches_the_golden_values() {
     let mut ring = HashRing::new(8);
     ring.add_nodes(nodes()).expect("sound nodes");
-    let (mut weighted, mut equal) = (Rendezvous::new(), Rendezvous::new());
+    let mut weighted = Rendezvous::new();
+    let mut equal = Rendezvous::new();
     for node in nodes() {
         equal.add_node(&node.id).expect("a sound node");
         weighted.add(node).expect("a sound node");
     }
     assert!(rows("key").count() > 1000);
     for row in rows("key") {
-        let (topic, partition) = (row[0], row[1].parse().expect("a partition"));
+        let topic = row[0];
+        let partition = row[1].parse().expect("a partition");
         let key = hash::key(topic, partition);
         assert_eq!([key, hash::place(key)], [hex(row[2]), hex(row[3])], "{topic} {partition}");
         let replicas = ring.replicas(key, 3, RackPolicy::Ignore).join(",");

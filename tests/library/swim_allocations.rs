@@ -49,7 +49,8 @@ fn deliver(all: &mut [Swim], from: usize, now: Instant) {
     while let Some(output) = all[from].poll() {
         if let Output::Datagram { to, bytes } = output {
             let other = usize::try_from(to.id.expect("all are known").value() - 1).expect("a seat");
-            let (id, via) = (all[from].id(), all[from].record().address);
+            let id = all[from].id();
+            let via = all[from].record().address;
             all[other].handle(now, Input::Datagram { from: id, via, bytes });
             deliver(all, other, now);
         }
@@ -58,7 +59,8 @@ fn deliver(all: &mut [Swim], from: usize, now: Instant) {
 
 #[test]
 fn a_quiet_period_allocates_nothing() {
-    let (mut all, mut now) = (members(), Instant::ORIGIN);
+    let mut all = members();
+    let mut now = Instant::ORIGIN;
     // Until all buffers and queues have reached their final size.
     play(&mut all, &mut now, Instant::from_nanos(60_000_000_000));
     let allocated = allocation_counter::measure(|| {

@@ -76,7 +76,8 @@ async fn members_discover_each_other_exchange_metadata_and_observe_departures() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_member_is_declared_dead_and_rejoins_with_its_id() {
     let [first, second, third] = three().await;
-    let (id, address) = (third.id(), third.address());
+    let id = third.id();
+    let address = third.address();
     drop(third);
     let state = async |node: &SwimNode| {
         node.members().await.unwrap().iter().find(|member| member.record.id == id).map(|member| member.state)
@@ -210,11 +211,13 @@ async fn gossip(node: &RunningNode) -> Option<(SocketAddr, usize)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_bound_to_a_wildcard_address_discover_their_reachable_address() {
-    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::generate("test").unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::generate("test").unwrap();
     let ports = [1, 2].map(|_| (free_address().port(), free_address().port()));
     let names = ports.map(|(port, _)| format!("localhost:{port}").parse::<PeerName>().unwrap());
     let launch = |index: usize| {
-        let (id, other) = (NodeId::new(if index == 0 { 1 } else { 2 }).unwrap(), 1 - index);
+        let id = NodeId::new(if index == 0 { 1 } else { 2 }).unwrap();
+        let other = 1 - index;
         let cluster: ClusterName = "test".parse().unwrap();
         let gossip = Gossip {
             cluster: cluster.clone(),

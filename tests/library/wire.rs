@@ -21,7 +21,8 @@ fn append() -> Frame {
 }
 
 fn greeting() -> formation::Message {
-    let (names, address) = (None, "node1:9093".parse().expect("a sound name"));
+    let names = None;
+    let address = "node1:9093".parse().expect("a sound name");
     formation::Message::Greeting { standing: formation::FormationState::Fresh, names, address }
 }
 
@@ -161,7 +162,8 @@ fn fuzz_corpus_passes() {
         let all: Vec<u8> = frames().iter().flat_map(encoded).collect();
         std::fs::write(format!("{folder}/all-frames"), all).expect("a file of the corpus");
     }
-    let (mut files, mut frames) = (0, 0);
+    let mut files = 0;
+    let mut frames = 0;
     for file in std::fs::read_dir(folder).expect("the corpus lies in git") {
         let bytes = std::fs::read(file.expect("a file").path()).expect("a readable file");
         frames += target::wire(&bytes);

@@ -22,7 +22,8 @@ impl Nodes {
 pub fn prepare_node(more: &str) -> (tempfile::TempDir, u16) {
     let folder = tempfile::tempdir().expect("a folder");
     certs(folder.path());
-    let (port, metrics) = (free_address().port(), free_address().port());
+    let port = free_address().port();
+    let metrics = free_address().port();
     let text = format!(
         "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:{port}\"\n  data_dir: data\n  \
          metrics_address: \"127.0.0.1:{metrics}\"\n  tls: {{ca: ca.pem, cert: node-1.pem, key: node-1.key}}\n{more}"

@@ -50,7 +50,8 @@ fn single_node() -> (Nodes, u16) {
 }
 
 fn get(port: u16, path: &str) -> String {
-    let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let mut answer = String::new();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").unwrap();
     stream.read_to_string(&mut answer).unwrap();
     answer
@@ -88,7 +89,8 @@ fn threads() -> usize {
 /// Uses every kind of client object, and returns them. `round` counts these calls.
 async fn use_all(node: &RaftNode, round: u64) -> impl Sized + use<> {
     node.wait_ready().await.unwrap();
-    let (client, hour) = (node.client().clone(), Duration::from_secs(3600));
+    let client = node.client().clone();
+    let hour = Duration::from_secs(3600);
     assert_eq!(client.typed::<Starts>().apply(&()).await.unwrap(), round);
     let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
     let partitions = Arc::new(PartitionManager::open(client.clone(), settings).await.unwrap());
@@ -113,7 +115,9 @@ fn hundred_starts_leave_no_thread_descriptor_or_task() {
     let (nodes, port) = single_node();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().thread_keep_alive(Duration::from_millis(1)).build().unwrap();
-    let (open, running, mut survivors) = (descriptors(), threads(), Vec::new());
+    let open = descriptors();
+    let running = threads();
+    let mut survivors = Vec::new();
     runtime.block_on(async {
         for start in 1..=100 {
             let node =
@@ -152,7 +156,8 @@ async fn metrics_follow_the_node_in_the_recorder_of_the_application() {
     if !is_in_own_process() {
         return;
     }
-    let ((nodes, port), recorder) = (single_node(), PrometheusBuilder::new().install_recorder().unwrap());
+    let (nodes, port) = single_node();
+    let recorder = PrometheusBuilder::new().install_recorder().unwrap();
     for (writes, total) in [(20, 20), (10, 30)] {
         let node = RaftNode::from_file(nodes.config(1), KeyValue::default()).await.unwrap();
         node.wait_ready().await.unwrap();
@@ -189,8 +194,10 @@ async fn gauges_return_to_the_node_that_still_runs() {
     let recorder = PrometheusBuilder::new().install_recorder().unwrap();
     let start =
         async |nodes: &Nodes| RaftNode::from_file(nodes.config(1), KeyValue::default()).await.unwrap();
-    let ((first, _), (second, _)) = (single_node(), single_node());
-    let (stays, stops) = (start(&first).await, start(&second).await);
+    let (first, _) = single_node();
+    let (second, _) = single_node();
+    let stays = start(&first).await;
+    let stops = start(&second).await;
     stops.shutdown().await.unwrap();
     let began = Instant::now();
     for gauge in ["\nrivven_ready 1", "\nrivven_certificate_expires_timestamp_seconds "] {
@@ -251,7 +258,8 @@ async fn nodes_use_the_installed_provider_and_log_their_life_at_level_info() {
     CryptoProvider { secure_random: random, ..(*ring).clone() }.install_default().unwrap();
     let log = Log::install();
 
-    let (files, mut nodes) = (Nodes::prepare(""), Vec::new());
+    let files = Nodes::prepare("");
+    let mut nodes = Vec::new();
     for node in 1..=2 {
         files.configure(node, &[3 - node]);
         nodes.push(RaftNode::from_file(files.config(node), KeyValue::default()).await.unwrap());

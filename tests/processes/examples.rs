@@ -191,7 +191,8 @@ fn swim_node_members_meet_and_report_a_killed_member_dead() {
     let output = Command::new(PROGRAM).args(certs).output().expect("the binary runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let (first, second) = (members.address(1), members.address(2));
+    let first = members.address(1);
+    let second = members.address(2);
     members.start(1, [&directory, "1", &first].map(str::to_owned));
     members.start(2, [&directory, "2", &second, &first].map(str::to_owned));
     members.wait_for(&[(1, &format!("{second} is Alive")), (2, &format!("{first} is Alive"))]);
@@ -201,8 +202,8 @@ fn swim_node_members_meet_and_report_a_killed_member_dead() {
 
 #[test]
 fn membership_chapter_shows_swim_node_verbatim() {
-    let (chapter, example) =
-        (include_str!("../../docs/develop/gossip.md"), include_str!("../../examples/swim_node.rs"));
+    let chapter = include_str!("../../docs/develop/gossip.md");
+    let example = include_str!("../../examples/swim_node.rs");
     let (_, code) = example.split_once("\n\n").expect("a blank line follows the module comment");
     assert!(chapter.contains(code), "copy examples/swim_node.rs into docs/develop/gossip.md");
 }
@@ -343,7 +344,8 @@ impl Processes {
     }
 
     fn forward(&self, id: u64, pipe: impl Read + Send + 'static) {
-        let (mut lines, sender) = (BufReader::new(pipe).lines().map_while(Result::ok), self.lines.0.clone());
+        let mut lines = BufReader::new(pipe).lines().map_while(Result::ok);
+        let sender = self.lines.0.clone();
         thread::spawn(move || lines.try_for_each(|line| sender.send((id, line))));
     }
 

@@ -87,7 +87,8 @@ fn node_does_not_start_after_a_failed_restore_until_one_succeeds() {
 #[test]
 fn node_does_not_start_after_a_truncated_stream_or_a_killed_restore() {
     let site = Site::new();
-    let (truncated, killed) = (site.init("truncated", "prod"), site.init("killed", "prod"));
+    let truncated = site.init("truncated", "prod");
+    let killed = site.init("killed", "prod");
     let restore = ["restore", "--from", "-", "--unsafe", "--yes", "--config"];
     let cut = fs::read(site.path("cut")).unwrap();
     assert!(!with_input([&restore[..], &[&truncated]].concat(), &cut).status.success());
@@ -108,7 +109,9 @@ fn node_does_not_start_after_a_truncated_stream_or_a_killed_restore() {
 #[test]
 fn failed_restore_into_a_new_directory_keeps_init_out_and_can_be_repeated() {
     let site = Site::new();
-    let (folder, authority, address) = (site.path("new"), site.path(""), free_address().to_string());
+    let folder = site.path("new");
+    let authority = site.path("");
+    let address = free_address().to_string();
     let restore = ["restore", "--from", "-", "--unsafe", "--yes", "--authority", &authority];
     let restore = [&restore[..], &["--folder", &folder, "--address", &address]].concat();
     assert!(!with_input(&restore, &fs::read(site.path("cut")).unwrap()).status.success());
@@ -125,7 +128,8 @@ fn failed_restore_into_a_new_directory_keeps_init_out_and_can_be_repeated() {
 fn init_works_after_a_restore_without_a_ca_and_after_an_abandoned_one() {
     let site = Site::new();
     let restore = |folder: &str, more: &[&str]| {
-        let (folder, backup) = (site.path(folder), site.path("cut"));
+        let folder = site.path(folder);
+        let backup = site.path("cut");
         let restore = ["restore", "--folder", &folder, "--from", &backup, "--unsafe", "--yes"];
         assert!(!rivven(&[&restore, more].concat()).status.success());
     };
@@ -139,7 +143,8 @@ fn init_works_after_a_restore_without_a_ca_and_after_an_abandoned_one() {
 #[test]
 fn refused_or_declined_restore_changes_nothing() {
     let site = Site::new();
-    let (config, data) = (site.0.config(1), PathBuf::from(site.path("data-1")));
+    let config = site.0.config(1);
+    let data = PathBuf::from(site.path("data-1"));
     let before = files(&data);
     for backup in ["whole", "cut", "missing"] {
         assert!(!site.restore(&config, backup, &["--yes"]).status.success());

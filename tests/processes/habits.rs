@@ -62,7 +62,8 @@ fn init_writes_the_file_that_run_will_read() {
 fn commands_say_what_they_wait_for_and_end_with_their_timeout() {
     let mut nodes = Nodes::start("  partitioning: {}\n");
     nodes.until(&["health"], 1, |health| health["healthy"] == true);
-    let (file, authority) = (nodes.path("alice.pem"), nodes.path(""));
+    let file = nodes.path("alice.pem");
+    let authority = nodes.path("");
     nodes.shown(&["access", "issue", "alice.operator", "--authority", &authority, "--out", &file], 1);
     only_the_waiter_for_a_lock_reports_a_wait(&file);
 

@@ -209,7 +209,8 @@ fn wrong_clock_and_expiring_certificates_are_named() {
     assert!(!own.contains("shop.client"), "a client learns no names: {own}");
     drop(client);
 
-    let (source, library) = (site.nodes.path("ahead.c"), site.nodes.path("ahead.so"));
+    let source = site.nodes.path("ahead.c");
+    let library = site.nodes.path("ahead.so");
     fs::write(&source, CLOCK_AHEAD).unwrap();
     assert!(
         Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]).status().unwrap().success()

@@ -18,7 +18,8 @@ const WRITERS: usize = 6;
 
 /// Returns the status and the body, or `None` if the server has not accepted the request.
 fn request(address: SocketAddr, method: &str, counter: usize) -> Option<(String, String)> {
-    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
+    let mut stream = TcpStream::connect(address).ok()?;
+    let mut answer = String::new();
     let request = format!("{method} /counters/{counter} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     stream.read_to_string(&mut answer).ok()?;
@@ -69,14 +70,16 @@ impl Drop for Stops<'_> {
 
 #[test]
 fn rolling_restart_under_load_fails_no_accepted_request() {
-    let (mut nodes, addresses) = (Nodes::prepare(""), [(); 3].map(|()| free_address()));
+    let mut nodes = Nodes::prepare("");
+    let addresses = [(); 3].map(|()| free_address());
     for (node, address) in (1..).zip(addresses) {
         nodes.configure(node, &Vec::from_iter((1..=3).filter(|peer| *peer != node)));
         start(&mut nodes, node, address);
     }
     let serves = |address| wait_until("it serves", || request(address, "GET", 0).is_some());
     addresses.into_iter().for_each(serves);
-    let (accepted, stops) = ([(); WRITERS].map(|()| AtomicU64::new(0)), AtomicBool::new(false));
+    let accepted = [(); WRITERS].map(|()| AtomicU64::new(0));
+    let stops = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stops = Stops(&stops);
         for (counter, accepted) in accepted.iter().enumerate() {

@@ -133,7 +133,8 @@ fn a_watch_prints_each_change(nodes: &Nodes) {
         let watch = ["kv", "watch", "--prefix", "w/", "--after", &before, "--config", &config];
         Beside::start(&[&watch[..], format].concat())
     };
-    let (plain, json) = (lines(&[]), lines(&["--json"]));
+    let plain = lines(&[]);
+    let json = lines(&["--json"]);
     kv(nodes, &["put", "w/1", "one"]);
     kv(nodes, &["put", "other", "two"]);
     kv(nodes, &["delete", "w/1"]);

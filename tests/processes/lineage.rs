@@ -51,7 +51,8 @@ impl Site {
 #[test]
 fn first_node_founds_one_cluster_whatever_happens_to_its_data() {
     let (mut site, _) = Site::init();
-    let (data, record) = (site.path(1, "data"), site.path(1, "data/log-0000000000000001"));
+    let data = site.path(1, "data");
+    let record = site.path(1, "data/log-0000000000000001");
     let unused = fs::read(&record).unwrap();
     site.run(1);
     site.wait_for("enrolled");
@@ -103,11 +104,14 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
     let (mut site, _) = Site::init();
     site.run(1);
     site.command(1, &["kv", "put", "colour", "red"]);
-    let (backup, client) = (site.path(1, "backup"), site.path(1, "shop.pem"));
+    let backup = site.path(1, "backup");
+    let client = site.path(1, "shop.pem");
     site.command(1, &["backup", "--out", &backup]);
     site.wait_for("node.lineage");
     site.command(1, &["access", "issue", "shop.client", "--out", &client]);
-    let (authority, folder, address) = (site.path(1, "authority"), site.path(2, ""), site.address(2));
+    let authority = site.path(1, "authority");
+    let folder = site.path(2, "");
+    let address = site.address(2);
     let restore = ["restore", "--from", &backup, "--authority", &authority, "--unsafe", "--yes"];
     let restore = [&restore[..], &["--folder", &folder, "--address", &address]].concat();
     fails(&restore, "--independent");
@@ -130,7 +134,9 @@ fn drill_runs_beside_production_and_gets_none_of_its_commands() {
 fn recovery_is_refused_while_a_majority_is_connected() {
     let (mut site, token) = Site::init();
     site.run(1);
-    let (first, address, folder) = (site.address(1), site.address(2), site.path(2, ""));
+    let first = site.address(1);
+    let address = site.address(2);
+    let folder = site.path(2, "");
     succeeds(&["join", &first, "--token", &token, "--address", &address, "--folder", &folder, "--learner"]);
     site.run(2);
     site.nodes.kill(2);
@@ -248,7 +254,8 @@ fn drill_that_grows_onto_a_retired_host_neither_halts_production_nor_joins_it() 
         let (mut site, token) = Site::init();
         site.run(1);
         site.wait_for("node.lineage");
-        let (backup, operator) = (site.path(1, "backup"), site.path(1, "operator"));
+        let backup = site.path(1, "backup");
+        let operator = site.path(1, "operator");
         site.command(1, &["backup", "--out", &backup]);
         site.join(2, &token);
         site.spawn(2);
@@ -259,7 +266,9 @@ fn drill_that_grows_onto_a_retired_host_neither_halts_production_nor_joins_it() 
         site.restore(&backup, 3, &site.address(3), options);
         site.run(3);
         let token = token_in(&site.command(3, &["token", "create"]));
-        let (drill, retired, folder) = (site.address(3), site.address(1), site.path(4, ""));
+        let drill = site.address(3);
+        let retired = site.address(1);
+        let folder = site.path(4, "");
         succeeds(&["join", &drill, "--token", &token, "--address", &retired, "--folder", &folder]);
         let joined = site.run(4)["node"].as_u64().unwrap();
         site.wait_for_alarm(2, joined);
@@ -283,7 +292,8 @@ impl Observer<KeyValue> for Requests {
 async fn node_stores_a_late_lineage_without_polling_for_it() {
     let mut nodes = Nodes::prepare("");
     nodes.configure(1, &[2]);
-    let (file, (sender, requests)) = (NodeFile::read(nodes.config(1).as_ref()).unwrap(), mpsc::channel());
+    let file = NodeFile::read(nodes.config(1).as_ref()).unwrap();
+    let (sender, requests) = mpsc::channel();
     let stored = file.path.with_extension("lineage");
     let node = file.start(KeyValue::default(), Requests(sender)).await.unwrap();
     for _ in 0..4 {

@@ -19,9 +19,11 @@ fn assert_hides(arguments: &[&str], secret: &str) {
 fn error_never_quotes_a_private_key() {
     let (folder, _) = prepare_node("");
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (config, file) = (path("1.yaml"), path("wrong"));
+    let config = path("1.yaml");
+    let file = path("wrong");
     let pem = fs::read_to_string(path("node-1.key")).unwrap();
-    let (body, encoded) = (pem.lines().nth(1).unwrap(), STANDARD.encode(&pem));
+    let body = pem.lines().nth(1).unwrap();
+    let encoded = STANDARD.encode(&pem);
     for (key, secret) in [
         (pem.clone(), &body[24..40]),
         (pem.replace('\n', " "), &body[24..40]),

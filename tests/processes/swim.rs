@@ -74,7 +74,9 @@ impl Processes {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let (output, reporter, id) = (child.stdout.take().unwrap(), self.reporter.clone(), child.id());
+        let output = child.stdout.take().unwrap();
+        let reporter = self.reporter.clone();
+        let id = child.id();
         std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 if let Some(seen) = line.strip_prefix("sees ") {
@@ -137,7 +139,8 @@ fn processes_survive_signals_and_restarts_and_agree() {
         binds.push(free_address());
     }
     let (reporter, reports) = mpsc::channel();
-    let (running, seen) = (BTreeMap::new(), BTreeMap::new());
+    let running = BTreeMap::new();
+    let seen = BTreeMap::new();
     let mut all = Processes { folder: folder.path().to_owned(), binds, running, seen, reports, reporter };
     for index in 0..3 {
         all.start(index);

@@ -51,7 +51,8 @@ impl Program {
 
     /// Checks all pages and doc comments. They must name the program's commands and flags at least `mentions_min` times.
     pub fn assert_manual_is_true(&self, mentions_min: usize) {
-        let (mut complaints, mut mentions) = (Vec::new(), 0);
+        let mut complaints = Vec::new();
+        let mut mentions = 0;
         for page in pages().into_iter().chain(doc_comments()) {
             for result in self.check_page(&page) {
                 mentions += 1;

@@ -30,7 +30,9 @@ fn unreplicated() -> Result<f64> {
     connection
         .execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA foreign_keys = ON")?;
     connection.execute_batch(&MIGRATIONS.concat())?;
-    let (mut choices, began, mut count) = (Seed::new(0).stream("transfers", 0), Instant::now(), 0.0);
+    let mut choices = Seed::new(0).stream("transfers", 0);
+    let began = Instant::now();
+    let mut count = 0.0;
     while began.elapsed() < TURN {
         let transaction = connection.transaction()?;
         for statement in draw_transfer(&mut choices).statements {
@@ -47,14 +49,16 @@ async fn replicated() -> Result<f64> {
     let tellers = Tellers::start(&cluster.client(&[1, 2, 3])?, 256, None).await?;
     let began = Instant::now();
     sleep(TURN).await;
-    let (tally, took) = (tellers.stop().await?, began.elapsed());
+    let tally = tellers.stop().await?;
+    let took = began.elapsed();
     cluster.audit(1, tally.transfers).await?;
     Ok(tally.transfers as f64 / took.as_secs_f64())
 }
 
 async fn write() -> Result<()> {
     for _ in 0..5 {
-        let (plain, ours) = (unreplicated()?, replicated().await?);
+        let plain = unreplicated()?;
+        let ours = replicated().await?;
         println!(
             "transfers per second: {ours:.0} replicated, {plain:.0} unreplicated, ratio {:.2}",
             ours / plain
@@ -74,7 +78,8 @@ async fn count_to(client: &Client, number: i64) -> Result<Duration> {
 
 /// Runs a slow query on the leader, beside short ones and writes. Returns the number of transfers.
 async fn slow_query(cluster: &Cluster, leader: u64) -> Result<u64> {
-    let (client, other) = (cluster.client(&[leader])?, cluster.client(&[leader])?);
+    let client = cluster.client(&[leader])?;
+    let other = cluster.client(&[leader])?;
     let number = 1e7 * SLOW_QUERY.div_duration_f64(count_to(&client, 10_000_000).await?);
     let tellers = write_steadily(&client).await?;
     let slow = tokio::spawn(async move {
@@ -88,7 +93,8 @@ async fn slow_query(cluster: &Cluster, leader: u64) -> Result<u64> {
         slowest = slowest.max(count_to(&client, 1).await?);
         sleep(Duration::from_millis(50)).await;
     }
-    let (took, tally) = (slow.await??, tellers.stop().await?);
+    let took = slow.await??;
+    let tally = tellers.stop().await?;
     println!("beside a query of {took:.1?}, the slowest query took {slowest:.0?}; writes: {tally:.0?}");
     Ok(tally.transfers)
 }
@@ -106,14 +112,16 @@ fn measure_and_kill(cluster: &mut Cluster, node: u64) -> Result<()> {
 }
 
 async fn large(mebibytes: u64) -> Result<()> {
-    let (mut cluster, began) = (Cluster::start(2).await?, Instant::now());
+    let mut cluster = Cluster::start(2).await?;
+    let began = Instant::now();
     let client = cluster.client(&[1, 2, 3])?;
     fill(&client, mebibytes).await?;
     println!("{mebibytes} MiB are written after {:.0?}", began.elapsed());
     let leader = client.members().await?.leader.ok_or("no leader")?.value();
     let earlier = slow_query(&cluster, leader).await?;
 
-    let (follower, tellers) = (leader % 3 + 1, write_steadily(&client).await?);
+    let follower = leader % 3 + 1;
+    let tellers = write_steadily(&client).await?;
     measure_and_kill(&mut cluster, follower)?;
     std::fs::remove_dir_all(cluster.directory(follower))?;
     client.change_members(vec![Step::Remove(NodeId::new(follower).ok_or("no node")?)]).await?;

@@ -46,7 +46,8 @@ fn state_in(directory: &Path, store: Store) -> DatabaseResult<Stored> {
 }
 
 fn open_checked(directory: &Path) -> DatabaseResult<(Stored, std::fs::File)> {
-    let ((store, lock), path) = (open(directory, MIGRATIONS)?, directory.join(FILE));
+    let (store, lock) = open(directory, MIGRATIONS)?;
+    let path = directory.join(FILE);
     check_integrity(&path).map_err(|error| unusable(&path, error))?;
     Ok((state_in(directory, store)?, lock))
 }

@@ -96,7 +96,8 @@ impl Sandbox {
                 "ROLLBACK would undo the commands of other clients; pass such text as a parameter",
             );
         }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for row in statement.query_map(params_from_iter(parameters), values_of)? {
             let row = row?;
             bytes += codec::encoded_length(&row) + size_of_val(&row[..]);

@@ -46,9 +46,11 @@ impl Store {
         path: impl AsRef<Path> + Send + 'static,
         migrations: &'static [&str],
     ) -> DatabaseResult<Store> {
-        let (writer, (returns, idle)) = (open_writer(path.as_ref())?, channel());
+        let writer = open_writer(path.as_ref())?;
+        let (returns, idle) = channel();
         migration::check(migrations, number(&writer, "PRAGMA user_version")?.try_into()?)?;
-        let (path, checkpoints_at) = (Box::new(path), WAL_PAGES);
+        let path = Box::new(path);
+        let checkpoints_at = WAL_PAGES;
         Ok(Store { idle, returns, writer, path, migrations, checkpoints_at, check_file: |_| Ok(()) })
     }
 

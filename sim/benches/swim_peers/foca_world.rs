@@ -104,7 +104,8 @@ impl Codec<Id> for Plain {
         }
         let src_incarnation = buf.get_u16_le();
         let dst = take_id(&mut buf)?;
-        let (kind, probe_number) = (buf.get_u8(), buf.get_u8());
+        let kind = buf.get_u8();
+        let probe_number = buf.get_u8();
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
@@ -265,7 +266,8 @@ impl FocaWorld {
         let end = self.now + time.as_nanos() as u64;
         loop {
             let next = |at: Option<u64>| at.unwrap_or(u64::MAX);
-            let (timer, datagram) = (next(self.timers.next_at()), next(self.datagrams.next_at()));
+            let timer = next(self.timers.next_at());
+            let datagram = next(self.datagrams.next_at());
             if timer.min(datagram) > end {
                 break;
             }

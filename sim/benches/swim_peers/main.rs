@@ -87,7 +87,8 @@ fn crash(members: usize) -> [String; 2] {
         101..=1000 => 20,
         _ => 1,
     };
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for seed in 1..=crashes {
         // The crashes happen at different points of the protocol period.
         let before = Duration::from_millis(3000 + seed * 37 % 1000);

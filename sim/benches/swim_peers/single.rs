@@ -41,7 +41,8 @@ fn our_listener(members: usize, updates: usize) -> Box<dyn FnMut()> {
     said[8] = 0;
     said[30..38].copy_from_slice(&1_u64.to_le_bytes());
     assert!(said.len() >= 51 + 20 * updates, "{} bytes hold fewer than {updates} updates", said.len());
-    let (mut at, mut spare) = (Instant::ORIGIN, Vec::<Vec<u8>>::new());
+    let mut at = Instant::ORIGIN;
+    let mut spare = Vec::<Vec<u8>>::new();
     Box::new(move || {
         at = at + Duration::from_millis(1);
         let mut bytes = spare.pop().unwrap_or_default();
@@ -119,7 +120,8 @@ fn meet(talker: &mut Swim, slots: std::ops::Range<usize>) {
         other.handle_timeout(other.deadline().expect("a probe"));
         while let Some(output) = other.poll() {
             if let Output::Datagram { bytes, .. } = output {
-                let (from, via) = (id_of(slot), address_of(slot));
+                let from = id_of(slot);
+                let via = address_of(slot);
                 talker.handle(Instant::ORIGIN, Input::Datagram { from, via, bytes });
             }
         }
@@ -131,7 +133,8 @@ fn meet(talker: &mut Swim, slots: std::ops::Range<usize>) {
 pub fn news(backlog: usize) -> [f64; 2] {
     let mut ours = warm(10);
     meet(&mut ours, 10..10 + backlog);
-    let (mut sent, began) = (0_u32, Wall::now());
+    let mut sent = 0_u32;
+    let began = Wall::now();
     while sent < 200 {
         let due = ours.deadline().expect("there is news");
         ours.handle_timeout(due);
@@ -142,7 +145,8 @@ pub fn news(backlog: usize) -> [f64; 2] {
     let took = began.elapsed().as_secs_f64() * 1e6 / f64::from(sent);
     let mut acts = Acts::default();
     let mut theirs = foca_peer(backlog + 10, &mut acts);
-    let (mut sent, began) = (0, Wall::now());
+    let mut sent = 0;
+    let began = Wall::now();
     while sent < 200 {
         theirs.gossip(&mut acts).expect("members");
         sent += acts.sent.len();
@@ -192,7 +196,8 @@ pub fn memory(members: usize) -> [f64; 2] {
     let mut ours = None;
     let info = allocation_counter::measure(|| ours = Some(warm(members)));
     drop(ours);
-    let (mut theirs, mut acts) = (None, Acts::default());
+    let mut theirs = None;
+    let mut acts = Acts::default();
     let their_info = allocation_counter::measure(|| {
         let mut peer = foca_peer(members, &mut acts);
         discard_news(&mut peer, &mut acts);

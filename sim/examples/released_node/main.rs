@@ -38,7 +38,8 @@ fn main() -> Result<(), io::Error> {
         println!("{FEATURE_LEVEL}");
         return Ok(());
     }
-    let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
+    let mut input = io::stdin().lock();
+    let mut output = io::stdout().lock();
     let start: Start = read(&mut input)?;
     let mut process = match Process::start(start) {
         Ok(process) => process,
@@ -110,7 +111,8 @@ impl Process {
 
     /// Carries out what concerns the disk, and returns the rest.
     fn turn(&mut self) -> Turn {
-        let (mut outputs, mut results) = (VecDeque::new(), VecDeque::new());
+        let mut outputs = VecDeque::new();
+        let mut results = VecDeque::new();
         while let Some(output) = self.node.poll() {
             match &output {
                 Output::Write(batch) => {
@@ -185,7 +187,8 @@ impl Recorded {
     ) -> Bytes {
         let has_ticket = command.len() >= 16 && command[4..8] == [0; 4];
         let answer = execute(&mut self.machine, if has_ticket { &command[16..] } else { command });
-        let (command, answer_bytes) = (command.to_vec(), answer.to_vec());
+        let command = command.to_vec();
+        let answer_bytes = answer.to_vec();
         self.executed.borrow_mut().push(Executed { index, command, answer: answer_bytes });
         answer
     }

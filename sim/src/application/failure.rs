@@ -38,14 +38,17 @@ impl Failure {
     /// Formats an explanation, and writes its plan, its timeline and its log.
     pub(super) fn new(explanation: &Explanation, source: &Source, invocation: &Invocation) -> Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
-        let (shown, seed) = (shrunk.as_ref().unwrap_or(original), original.plan.seed);
+        let shown = shrunk.as_ref().unwrap_or(original);
+        let seed = original.plan.seed;
         let mut parts = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
         if let Some(found) = nondeterminism {
-            let (failures, difference) = (found.failures, &found.difference);
+            let failures = found.failures;
+            let difference = &found.difference;
             parts.push(format!("The application is not deterministic: this failure occurs in {failures} of {REPETITIONS} runs.\n{difference}"));
         }
         if let Some(shrunk) = shrunk {
-            let (left, all) = (shrunk.plan.faults.len(), original.plan.faults.len());
+            let left = shrunk.plan.faults.len();
+            let all = original.plan.faults.len();
             parts.push(format!(
                 "With {left} of its {all} random faults, it fails {}",
                 describe(defect_of(shrunk))
@@ -66,7 +69,8 @@ impl Failure {
             Source::File(path) => (format!("seed-{seed}-replay"), with_plan(path)),
             Source::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
-        let (plan, trace_hash) = (shown.plan.to_text(), original.hash());
+        let plan = shown.plan.to_text();
+        let trace_hash = original.hash();
         let mut lines = vec![format!("Repeat:     {repeat}")];
         if matches!(source, Source::Seed) {
             let saved = invocation.save(&format!("{name}.json"), &plan);

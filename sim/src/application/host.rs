@@ -260,7 +260,8 @@ impl Host {
         }
         let probe = Probe::new(*id, *id, site.clone(), UnknownMachine);
         let observers = (probe, (context.replicas.observer(config.id), NodeWatch(self.clone())));
-        let (sockets, operator) = (site.client_sockets(*id, hardware, seed), credentials(Caller::Operator));
+        let sockets = site.client_sockets(*id, hardware, seed);
+        let operator = credentials(Caller::Operator);
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),

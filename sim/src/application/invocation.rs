@@ -35,7 +35,8 @@ impl Invocation {
         let profile = above(1, "examples").or_else(|| above(1, "out").and(above(4, "build")));
         let command = match (&test, profile, package) {
             (Some(test), Some(profile), Some(package)) => {
-                let (profile, target) = (profile_flag(profile), target_flag(target, source));
+                let profile = profile_flag(profile);
+                let target = target_flag(target, source);
                 format!(
                     "cargo test -p {package}{profile}{target} -- --include-ignored --exact {}",
                     quote(test)

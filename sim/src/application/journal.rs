@@ -161,7 +161,8 @@ impl Journal {
         if let Some(failure) = failure {
             self.hash(actor, &failure);
         }
-        let (hash, mut state) = (lock(&self.trace).hash(), lock(&self.state));
+        let hash = lock(&self.trace).hash();
+        let mut state = lock(&self.state);
         if state.outcome.steps.last().is_none_or(|last| last.hash != hash) {
             state.outcome.steps.push(Step { at: self.now(), actor, hash });
         }

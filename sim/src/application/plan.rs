@@ -126,7 +126,8 @@ impl Plan {
 
     /// Returns a plan with the paths of the fields that it ignores.
     fn decode(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
-        let (mut json, mut unknown) = (serde_json::Deserializer::from_str(text), Vec::new());
+        let mut json = serde_json::Deserializer::from_str(text);
+        let mut unknown = Vec::new();
         let plan = serde_ignored::deserialize(&mut json, |field| unknown.push(field.to_string()))?;
         json.end()?;
         Ok((plan, unknown))

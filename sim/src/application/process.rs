@@ -48,9 +48,11 @@ impl Process {
         builder.enable_time().start_paused(true).on_thread_start(move || shared.enter());
         seed_runtime(&mut builder, seed);
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
-        let (tasks, exit) = (LocalSet::new(), Rc::new(Cell::new(None)));
+        let tasks = LocalSet::new();
+        let exit = Rc::new(Cell::new(None));
         let (origin, main) = {
-            let (_inside, exit) = (runtime.enter(), Rc::clone(&exit));
+            let _inside = runtime.enter();
+            let exit = Rc::clone(&exit);
             let main = async move {
                 exit.set(Some(
                     main.await.map_or_else(|error| Exit::Error(describe(&*error)), |()| Exit::Success),

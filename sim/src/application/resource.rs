@@ -69,7 +69,8 @@ impl<T: Send + 'static> Resource<T> {
         F: FnOnce(&mut T) -> R + Send + 'static,
         R: Debug + Send + 'static,
     {
-        let (resource, place) = (self.clone(), Location::caller());
+        let resource = self.clone();
+        let place = Location::caller();
         async move {
             let deadline = Instant::now() + TIMEOUT;
             if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, place)).await {

@@ -51,7 +51,9 @@ impl Runner {
         let thread = thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
         let (done, outcomes) = mpsc::channel();
-        let (settings, test, shared) = (self.settings.clone(), Arc::clone(&self.test), Arc::clone(&journal));
+        let settings = self.settings.clone();
+        let test = Arc::clone(&self.test);
+        let shared = Arc::clone(&journal);
         let work = move || {
             catch_panics(&shared);
             let _events = collect_events();
@@ -77,7 +79,9 @@ impl Runner {
 
 /// Waits until a run has ended, or has made no progress for `limit`.
 fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, limit: Duration) -> Outcome {
-    let (mut outcome, mut progress, mut idle_checks) = (None, 0, 0);
+    let mut outcome = None;
+    let mut progress = 0;
+    let mut idle_checks = 0;
     while idle_checks < CHECKS {
         match outcomes.recv_timeout(limit / CHECKS) {
             Ok(concluded) => outcome = Some(concluded),

@@ -274,7 +274,8 @@ impl World {
     #[track_caller]
     fn end_process(&self, host: u64, fault: Fault) {
         self.resume(host);
-        let (now, mut orders) = (self.context.journal.now(), self.orders.borrow_mut());
+        let now = self.context.journal.now();
+        let mut orders = self.orders.borrow_mut();
         let delay = orders.restart_delays.between(RESTART_DELAY.start, RESTART_DELAY.end);
         orders.schedule.add_scripted(now, now + delay, fault);
     }

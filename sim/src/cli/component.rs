@@ -58,7 +58,8 @@ impl Seeds {
 
     /// Runs the seeds. Returns whether all invariants held.
     pub fn run(&self, world: &Component<'_>) -> Result<bool, String> {
-        let (from, seeds) = (self.seed, self.seeds.or(self.hunt.flatten()).unwrap_or(world.seeds));
+        let from = self.seed;
+        let seeds = self.seeds.or(self.hunt.flatten()).unwrap_or(world.seeds);
         // Panics are reported as violations, so they are not printed.
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {

@@ -81,7 +81,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 fn among_seeds(order: Order) -> HuntResult {
-    let (started, played) = (Instant::now(), AtomicU64::new(0));
+    let started = Instant::now();
+    let played = AtomicU64::new(0);
     // Skipped seeds do not count.
     let skips = order.only_on_disk || !order.only.is_empty();
     let range = Order { seeds: order.seeds.saturating_mul(if skips { 1000 } else { 1 }), ..order.clone() };

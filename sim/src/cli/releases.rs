@@ -56,7 +56,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let mut is_sound = true;
     for commit in if named.is_empty() { &RELEASES[..] } else { &named } {
         let release = build(commit)?;
-        let (began, upgraded) = (Instant::now(), AtomicU64::new(0));
+        let began = Instant::now();
+        let upgraded = AtomicU64::new(0);
         let failed = AtomicU64::new(0);
         each_seed(arguments.from..end, (1, 1), jobs, |seed| {
             let Some(scenario) = upgrade(seed) else { return true };
@@ -69,7 +70,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             }
             true
         });
-        let (upgraded, failed) = (upgraded.into_inner(), failed.into_inner());
+        let upgraded = upgraded.into_inner();
+        let failed = failed.into_inner();
         let seconds = began.elapsed().as_secs_f64();
         println!("{commit}: {upgraded} upgraded clusters in {seconds:.1} s, {failed} violations");
         is_sound &= failed == 0 && upgraded > 0;

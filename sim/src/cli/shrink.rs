@@ -34,7 +34,8 @@ pub struct Arguments {
 
 /// Shrinks a scenario and prints the result.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let (scenario, variation) = (arguments.source.scenario()?, &arguments.source.variation);
+    let scenario = arguments.source.scenario()?;
+    let variation = &arguments.source.variation;
     let path = arguments.save.clone().unwrap_or_else(|| format!("shrunk-{}.json", scenario.seed).into());
     let play =
         |scenario: &Scenario| world::run(scenario, Options { is_untraced: true, ..variation.options() });

@@ -77,7 +77,8 @@ impl Variation {
 
     /// Checks that the world can have this number of nodes.
     pub fn check(&self) -> Result<(), String> {
-        let (world, most) = (self.world(), Scenario::nodes_max(self.world()));
+        let world = self.world();
+        let most = Scenario::nodes_max(self.world());
         match self.nodes.filter(|nodes| !(1..=most).contains(nodes)) {
             Some(nodes) => Err(format!("--nodes is {nodes}, but the {world} world has 1 to {most} nodes")),
             None => Ok(()),

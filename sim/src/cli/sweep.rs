@@ -103,7 +103,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
         }
         if let Some(violation) = &report.violation {
-            let (seed, replay) = (scenario.seed, arguments.selection.variation.replay(scenario));
+            let seed = scenario.seed;
+            let replay = arguments.selection.variation.replay(scenario);
             let commit = super::commit();
             bar.suspend(|| {
                 println!(
@@ -157,7 +158,8 @@ pub fn print(summary: &Summary, order: &Order, took: Duration, has_tables: bool)
     if summary.is_covering() {
         print_gaps(summary, order.world);
     }
-    let (wall, simulated) = (took.as_secs_f64(), summary.simulated.as_secs_f64());
+    let wall = took.as_secs_f64();
+    let simulated = summary.simulated.as_secs_f64();
     println!(
         "{seeds} seeds in {wall:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
         order.world,

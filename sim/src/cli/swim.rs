@@ -130,7 +130,8 @@ const SPEED_TIME: Duration = Duration::from_secs(2);
 fn speed(members: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(2));
-    let (began, events) = (Instant::now(), world.events);
+    let began = Instant::now();
+    let events = world.events;
     let mut seconds = 0.0;
     while began.elapsed() < SPEED_TIME {
         world.run_for(Duration::from_secs(10));

@@ -99,7 +99,8 @@ pub(super) trait Driver {
 
     /// Lets a process do the work that is due.
     fn turn(&mut self, host: Self::Host) {
-        let (number, mut inputs) = (self.processes().get(host).number, 0);
+        let number = self.processes().get(host).number;
+        let mut inputs = 0;
         while inputs < INPUTS_PER_TURN
             && let Some(work) = self.processes().take_due(host)
         {

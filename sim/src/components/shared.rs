@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn write_is_hashed_and_does_not_affect_clones() {
         let mut first = Shared::new(vec![1]);
-        let (copy, before) = (first.clone(), first.fingerprint());
+        let copy = first.clone();
+        let before = first.fingerprint();
         first.push(2);
         assert_eq!((&*first, &*copy), (&vec![1, 2], &vec![1]));
         assert_eq!(copy.fingerprint(), before);

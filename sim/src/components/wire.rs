@@ -84,7 +84,8 @@ fn is_far(address: SocketAddr) -> bool {
 
 impl Wire {
     pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration, seed: Seed) -> Wire {
-        let (delay, busy_until) = (round_trip / 2, [Instant::now(); 2]);
+        let delay = round_trip / 2;
+        let busy_until = [Instant::now(); 2];
         Wire(Arc::new(Mutex::new(State {
             seed,
             began: Instant::now(),
@@ -162,7 +163,8 @@ impl Resolver for Wire {
 impl State {
     /// Returns when a packet arrives on the other side, unless it is dropped.
     fn cross(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
-        let (now, time_of) = (Instant::now(), |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits));
+        let now = Instant::now();
+        let time_of = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits);
         let busy_until = &mut self.busy_until[usize::from(to_far)];
         if bytes > MTU || *busy_until > now + time_of(QUEUE_BYTES) + self.queue {
             return None;
@@ -178,7 +180,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (state, to) = (&mut *lock(&self.wire.0), transmit.destination);
+        let state = &mut *lock(&self.wire.0);
+        let to = transmit.destination;
         let bytes = HEADER_BYTES + to_u64(transmit.contents.len());
         let due = if is_far(to) == is_far(self.address) {
             Some(Instant::now())

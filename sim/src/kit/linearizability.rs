@@ -172,7 +172,8 @@ impl Search<'_> {
 
     fn lift(&mut self, call: usize, number: usize) {
         for place in [call, self.returns[number]] {
-            let (previous, next) = (self.previous[place], self.next[place]);
+            let previous = self.previous[place];
+            let next = self.next[place];
             self.next[previous] = next;
             self.previous[next] = previous;
         }
@@ -180,7 +181,8 @@ impl Search<'_> {
 
     fn put_back(&mut self, call: usize, number: usize) {
         for place in [self.returns[number], call] {
-            let (previous, next) = (self.previous[place], self.next[place]);
+            let previous = self.previous[place];
+            let next = self.next[place];
             self.next[previous] = place;
             self.previous[next] = place;
         }
@@ -249,7 +251,8 @@ mod tests {
     #[test]
     fn compare_and_set_outcome_must_match_the_previous_value() {
         let swap = |called, expected: Option<&str>, value: &str, stored| {
-            let (expected, value) = (expected.map(str::to_owned), value.to_owned());
+            let expected = expected.map(str::to_owned);
+            let value = value.to_owned();
             Step {
                 called,
                 returned: called + 1,

@@ -125,7 +125,9 @@ fn component_worlds_share_their_flags_and_keep_the_released_ones() {
 fn a_run_writes_its_plan_its_trace_and_its_history_and_replays_from_the_plan() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (plan, trace, history) = (path("plan.json"), path("trace.txt"), path("history.jsonl"));
+    let plan = path("plan.json");
+    let trace = path("trace.txt");
+    let history = path("history.jsonl");
     let (code, text, _) =
         sim(&["run", "--seed", "3", "--save", &plan, "--trace", &trace, "--history", &history]);
     assert_eq!(code, Some(0), "{text}");
@@ -209,7 +211,8 @@ fn report_is_one_page_with_every_event_and_forward_arrows() {
         let (code, text, _) = sim(&["report", "--seed", "3", "--world", world, "--out", &out]);
         assert_eq!(code, Some(0), "{text}");
         let data = data_of(&file);
-        let (from, to) = (column(&data["messages"], "from"), column(&data["messages"], "to"));
+        let from = column(&data["messages"], "from");
+        let to = column(&data["messages"], "to");
         let events = data["events"]["at"].as_array().expect("a column").len();
         assert!(events > 1000, "{world}: {events} events");
         let arrived = to.iter().filter(|to| **to >= 0).count();

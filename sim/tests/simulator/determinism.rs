@@ -104,7 +104,8 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
         scenario.faults.retain(|window| window.fault != Fault::UnreadableState);
         let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to write nodes down", 0);
-        let (mut written, mut bytes) = (world(), 0);
+        let mut written = world();
+        let mut bytes = 0;
         let mut until_next = moments.below(EVENTS_APART);
         while written.step() {
             if until_next == 0 {
@@ -113,7 +114,8 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
             until_next = until_next.checked_sub(1).unwrap_or_else(|| moments.below(EVENTS_APART));
         }
         assert!(bytes > 0, "seed {seed}: nothing was written down");
-        let (plain, written) = (world().run(), written.report());
+        let plain = world().run();
+        let written = written.report();
         assert_eq!((plain.violation, written.violation), (None, None), "seed {seed}");
         assert_eq!((plain.events, plain.hash), (written.events, written.hash), "seed {seed}");
     }

@@ -153,10 +153,12 @@ fn texts<'a>(data: &'a serde_json::Value, table: &serde_json::Value) -> Vec<&'a 
 ///
 /// Asserts that each arrow ends where its own message arrives: both ends have the same text after the first colon.
 fn fates(data: &serde_json::Value) -> [usize; 4] {
-    let (texts, messages) = (texts(data, &data["events"]), &data["messages"]);
+    let texts = texts(data, &data["events"]);
+    let messages = &data["messages"];
     let what = |event: i64| texts[usize::try_from(event).expect("an event")].split_once(": ");
     for (from, to) in column(messages, "from").into_iter().zip(column(messages, "to")) {
-        let (sent, arrived) = (what(from).expect("a message"), what(to.max(from)).expect("a message"));
+        let sent = what(from).expect("a message");
+        let arrived = what(to.max(from)).expect("a message");
         assert_eq!(sent.1, arrived.1, "{from} to {to}");
     }
     let fates = column(messages, "fate");
@@ -199,7 +201,8 @@ fn report_has_exact_arrows_and_textual_states() {
 fn the_command_line_draws_and_explores() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (small, page) = (path("small.json"), path("report.html"));
+    let small = path("small.json");
+    let page = path("report.html");
     let (code, text) = start("register", &["shrink", "--seed", "3", "--save", &small]);
     assert_eq!(code, Some(1), "{text}");
     let (code, text) = start("register", &["report", "--file", &small, "--events", "50", "--out", &page]);
@@ -281,7 +284,8 @@ impl Protocol for Poisoned {
     }
 
     fn setting(&self) -> Setting {
-        let (recovered_by, requests_until) = (33_000, 33_000);
+        let recovered_by = 33_000;
+        let requests_until = 33_000;
         Setting {
             nodes: 1..=1,
             request_interval: 900..1100,
@@ -492,7 +496,8 @@ impl Machine for Counter {
             Event::Tick { due } => {
                 assert!(now >= due, "a timer is early");
                 self.count += 1;
-                let (after, count) = (Duration::from_millis(20), self.count);
+                let after = Duration::from_millis(20);
+                let count = self.count;
                 let others = (1..=nodes).filter(|to| *to != node);
                 self.actions
                     .extend(others.map(|to| Action::Send { to, input: Event::Count { process, count } }));

@@ -214,7 +214,8 @@ fn first_batch_replaces_the_snapshot_of_a_process_that_wrote_none() {
     let first = |state: &'static [u8]| Snapshot { state: state.into(), ..snapshot_of(BIRTH, 0) };
     drop(open());
     open().save(&first(b"one program")).expect("a sound disk");
-    let (mut store, snapshot) = (open(), Some(first(b"another one")));
+    let mut store = open();
+    let snapshot = Some(first(b"another one"));
     store
         .write(&WriteBatch { id: WriteId::new(1), snapshot: snapshot.clone(), ..WriteBatch::default() })
         .expect("it");

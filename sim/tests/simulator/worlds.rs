@@ -85,7 +85,8 @@ fn failing() -> Scenario {
 #[test]
 fn a_seed_fails_in_the_same_way_twice_and_its_shrunk_plan_still_fails() {
     let scenario = failing();
-    let (first, second) = (miscount(&scenario), miscount(&scenario));
+    let first = miscount(&scenario);
+    let second = miscount(&scenario);
     assert_eq!((first.hash, first.violation.clone()), (second.hash, second.violation));
     let shrunk = shrink(&scenario, 500, &miscount).expect("it fails");
     assert!(shrunk.scenario.faults.len() <= 2, "{:?}", shrunk.scenario.faults);
@@ -107,7 +108,8 @@ fn rerandomizing_after_the_last_decision_changes_nothing() {
     assert_eq!((shares.len(), shares.last().map(|share| share.failed)), (5, Some(6)), "{shares:?}");
 
     let world = || World::new(scenario.clone(), app(), Options::default());
-    let (mut one, mut other) = (world(), world());
+    let mut one = world();
+    let mut other = world();
     one.play_until(end / 2);
     other.play_until(end / 2);
     other.redraw(scenario.root().child("other luck", 0));
@@ -135,7 +137,8 @@ fn blame_names_faults_without_which_the_run_passes() {
 
 #[test]
 fn shrinking_in_parallel_has_the_same_result_and_reports_each_improvement() {
-    let (scenario, sizes) = (failing(), RefCell::new(Vec::new()));
+    let scenario = failing();
+    let sizes = RefCell::new(Vec::new());
     let keep = |best: &Shrunk| {
         sizes.borrow_mut().push(best.scenario.faults.len());
         true
@@ -150,7 +153,8 @@ fn shrinking_in_parallel_has_the_same_result_and_reports_each_improvement() {
 /// Returns a scenario whose lasting faults pause all nodes.
 pub(crate) fn without_quorum() -> Scenario {
     let mut scenario = Scenario::draw(1, WorldKind::Pure);
-    let (begins, ends) = (scenario.shape.faults_until - 1000, scenario.shape.quorum_until + 20_000);
+    let begins = scenario.shape.faults_until - 1000;
+    let ends = scenario.shape.quorum_until + 20_000;
     let shape = &mut scenario.shape;
     shape.quorum_until += 20_000;
     shape.work_until += 20_000;

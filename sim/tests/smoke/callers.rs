@@ -43,7 +43,9 @@ struct Method<'a> {
 
 /// Returns the public methods in formatted code, except hidden ones.
 fn methods_in(code: &str) -> Vec<Method<'_>> {
-    let (mut methods, mut owner, mut is_hidden) = (Vec::new(), "", false);
+    let mut methods = Vec::new();
+    let mut owner = "";
+    let mut is_hidden = false;
     for line in code.lines() {
         if line.starts_with("impl") {
             let header = if line.starts_with("impl<") { line.split_once("> ") } else { line.split_once(' ') };

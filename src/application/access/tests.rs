@@ -46,7 +46,8 @@ fn certificate_ids_round_trip() {
 
 #[test]
 fn the_grants_of_the_unnamed_client_are_the_default() {
-    let (mut policy, public) = (Policy::default(), Grant::all(Access::Read, "public/"));
+    let mut policy = Policy::default();
+    let public = Grant::all(Access::Read, "public/");
     policy.apply(&Change::Restrict(name("client"), public.clone()));
     policy.apply(&Change::Restrict(name("none.client"), Vec::new()));
     policy.apply(&Change::Restrict(name("admin.client"), Grant::all(Access::Write, "")));
@@ -129,7 +130,8 @@ fn produce_grant_allows_only_producing_and_needs_level_7_in_every_change() {
 
 #[test]
 fn exact_grant_matches_one_name_and_never_passes_for_a_prefix() {
-    let (shop, grants) = (name("shop.client"), [Grant::exact(Access::Write, Resource::Topic, "orders")]);
+    let shop = name("shop.client");
+    let grants = [Grant::exact(Access::Write, Resource::Topic, "orders")];
     let permissions = Permissions::new(&shop, &grants);
     let is_allowed = |topic| permissions.require_name(Access::Read, Resource::Topic, topic).is_ok();
     assert_eq!(["orders", "orders-secret", "order"].map(is_allowed), [true, false, false]);
@@ -153,7 +155,8 @@ fn grant_for_a_prefix_keeps_its_released_encodings() {
 
 #[test]
 fn single_grants_are_changed_from_those_that_a_client_inherits() {
-    let (mut policy, shop) = (Policy::default(), name("shop.client"));
+    let mut policy = Policy::default();
+    let shop = name("shop.client");
     let [public, own] =
         ["public/", "shop/"].map(|prefix| vec![Grant::new(Access::Read, Resource::Key, prefix)]);
     let grant = Change::Grant(shop, own.clone());
@@ -169,7 +172,8 @@ fn single_grants_are_changed_from_those_that_a_client_inherits() {
 
 #[test]
 fn a_key_cannot_change_the_kind_of_a_denial() {
-    let (mut policy, shop) = (Policy::default(), name("shop.client"));
+    let mut policy = Policy::default();
+    let shop = name("shop.client");
     policy.apply(&Change::Revoke(Revocation::Name(shop)));
     let revoked = policy.check_revocations(&Sender::new(shop, None)).unwrap_err().to_string();
     let denied = Permissions::new(&shop, &[]).require(Access::Read, Resource::Key, &revoked).unwrap_err();

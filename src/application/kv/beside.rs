@@ -192,8 +192,10 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn authorizer(&self) -> Authorizer {
         let since = self.first_versions();
-        let (map, machine) = (self.map.authorizer(), self.machine.authorizer());
-        let (map_queries, machine_queries) = (map.clone(), machine.clone());
+        let map = self.map.authorizer();
+        let machine = self.machine.authorizer();
+        let map_queries = map.clone();
+        let machine_queries = machine.clone();
         Authorizer::new(
             move |permissions, bytes| match Destination::of(
                 since,
@@ -316,7 +318,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if !self.has_both(self.version) {
             return if self.has_map(self.version) { self.map.freeze() } else { self.machine.freeze() };
         }
-        let (map, machine) = (self.map.freeze(), self.machine.freeze());
+        let map = self.map.freeze();
+        let machine = self.machine.freeze();
         Frozen::appending(move |bytes| {
             bytes.extend_from_slice(&BOTH);
             let length_at = bytes.len();
@@ -346,8 +349,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        let (decoder, map_since, machine_since) =
-            (self.machine.decoder()?, self.map_since, self.machine_since);
+        let decoder = self.machine.decoder()?;
+        let map_since = self.map_since;
+        let machine_since = self.machine_since;
         Some(Decoder::new(move |version, snapshot| {
             let (map, machine) = split(snapshot, version >= map_since, version >= machine_since)?;
             let machine = machine.map(|machine| decoder.decode(version, machine)).transpose()?;
@@ -488,7 +492,8 @@ mod tests {
 
     #[test]
     fn size_is_the_sum_of_both_parts() {
-        let (mut both, command) = (WithMap::new(KeyValue::default()), put(&"k".repeat(100)));
+        let mut both = WithMap::new(KeyValue::default());
+        let command = put(&"k".repeat(100));
         both.apply_in(&context(1, 1), &own_command(&command));
         both.apply_in(&context(2, 1), &command);
         assert_eq!(both.is_larger_than(both.map().snapshot_bytes_min() + 1), Some(true));

@@ -70,7 +70,8 @@ impl KeyValue {
 
     fn held(&self, sessions: &RangeInclusive<LogIndex>, from: &Bytes) -> Vec<&(LogIndex, Bytes)> {
         let Some(tracked) = &self.tracked else { return Vec::new() };
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for (held @ (session, key), ()) in tracked.held.iter_from((*sessions.start(), from.clone())) {
             let is_full = page.len() == Knob::ScanKeys.or(SCANNED_MAX) || bytes >= SCANNED_BYTES_MAX;
             if is_full || !sessions.contains(session) {
@@ -83,7 +84,8 @@ impl KeyValue {
     }
 
     fn count(&self, range: &Range) -> usize {
-        let (start, end) = (&range.start()[..], range.end());
+        let start = &range.start()[..];
+        let end = range.end();
         if !self.skips_system(range) {
             return self.keys.count(start, end);
         }
@@ -98,7 +100,8 @@ impl KeyValue {
 
     fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
-        let (mut changes, mut bytes) = (Vec::<Change<Entry>>::new(), 0);
+        let mut changes = Vec::<Change<Entry>>::new();
+        let mut bytes = 0;
         let found: Box<dyn Iterator<Item = &Change<Entry>>> =
             match self.oversized.after(self.history()?, after) {
                 Some(all) => Box::new(all.filter(|change| self.has(range, &change.key))),

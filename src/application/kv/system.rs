@@ -25,7 +25,9 @@ pub(crate) fn queue(kind: &str, name: &str) -> String {
 /// Returns the name of the queue to which a key belongs, and the length of that queue's prefix.
 pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
     let mut parts = key.strip_prefix(SYSTEM_PREFIX.as_bytes())?.splitn(3, |byte| *byte == b'/');
-    let (kind, length, rest) = (str::from_utf8(parts.next()?).ok()?, parts.next()?, parts.next()?);
+    let kind = str::from_utf8(parts.next()?).ok()?;
+    let length = parts.next()?;
+    let rest = parts.next()?;
     let name = rest.get(..str::from_utf8(length).ok()?.parse().ok()?)?;
     let is_queue = QUEUE_KINDS.contains(&kind) && rest.get(name.len()) == Some(&b'/');
     is_queue.then_some((name, key.len() - rest.len() + name.len() + 1))

@@ -92,7 +92,8 @@ fn hold(keys: &[&'static str]) -> Transaction {
 
 /// Returns an entry without a session.
 fn entry(value: &'static str, created: u64, modified: u64) -> Entry {
-    let (created, modified) = (LogIndex::new(created), LogIndex::new(modified));
+    let created = LogIndex::new(created);
+    let modified = LogIndex::new(modified);
     Entry { value: value.into(), created, modified, session: None }
 }
 
@@ -261,7 +262,8 @@ fn the_length_of_each_part_of_a_transaction_is_limited() {
 
 #[test]
 fn transaction_is_rejected_below_its_feature_level_or_if_corrupt() {
-    let (transaction, mut map) = (put("k", "x").encode(), KeyValue::default());
+    let transaction = put("k", "x").encode();
+    let mut map = KeyValue::default();
     let context = Context::new(LogIndex::new(1), TRANSACTIONS - 1);
     let refused = decode_answer::<Transacted>(&map.apply_in(&context, &transaction)).unwrap();
     assert_eq!(refused, Err(Refusal::FeatureLevel { level: TRANSACTIONS - 1 }));
@@ -538,11 +540,13 @@ fn a_snapshot_has_everything_that_later_commands_and_watches_depend_on() {
 
 #[test]
 fn corrupt_snapshot_changes_nothing() {
-    let (mut plain, mut with_history) = (Log::default(), Log::default());
+    let mut plain = Log::default();
+    let mut with_history = Log::default();
     plain.put("k", "v");
     with_history.transact_in(Some(7), &hold(&["lock"])).unwrap();
     for (log, other) in [(&plain, &with_history), (&with_history, &plain)] {
-        let (whole, mut map) = (log.map.snapshot(), other.map.clone());
+        let whole = log.map.snapshot();
+        let mut map = other.map.clone();
         for length in 0..whole.len() {
             assert!(map.restore(&whole[..length]).is_err(), "cut to {length} bytes");
         }
@@ -671,7 +675,9 @@ struct Model {
 impl Model {
     fn new(is_recent: bool) -> Model {
         let state = BTreeMap::new();
-        let (states, changes, versions) = (vec![state.clone()], Vec::new(), BTreeMap::new());
+        let states = vec![state.clone()];
+        let changes = Vec::new();
+        let versions = BTreeMap::new();
         Model { states, state, began: None, changes, versions, is_recent }
     }
 
@@ -728,7 +734,8 @@ impl Model {
             }
             if let Operation::Scan(Scan { at: Some(after), .. }) = operation {
                 let began = self.began.ok_or(Refusal::NoHistory)?;
-                let (after, kept) = (*after, LogIndex::new(began.value() - 1));
+                let after = *after;
+                let kept = LogIndex::new(began.value() - 1);
                 if after < kept {
                     return Err(Compacted { after, kept }.into());
                 }
@@ -829,8 +836,8 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 fn transaction() -> impl Strategy<Value = Transaction> {
     let conditions = prop::collection::vec(condition(), 0..3);
-    let (then, otherwise) =
-        (prop::collection::vec(operation(), 0..5), prop::collection::vec(operation(), 0..3));
+    let then = prop::collection::vec(operation(), 0..5);
+    let otherwise = prop::collection::vec(operation(), 0..3);
     (conditions, then, otherwise).prop_map(|(conditions, then, otherwise)| Transaction {
         conditions,
         then,
@@ -866,7 +873,8 @@ proptest! {
         is_recent in any::<bool>(),
     ) {
         let level = if is_recent { SYSTEM_KEYS } else { TRANSACTIONS };
-        let (mut log, mut model) = (Log { level, ..Log::default() }, Model::new(is_recent));
+        let mut log = Log { level, ..Log::default() };
+        let mut model = Model::new(is_recent);
         let has = |range: &Range, key: &Bytes| has(is_recent, range, key);
         for step in steps {
             match step {

@@ -111,7 +111,8 @@ impl KeyValue {
 
     /// Checks that all operations will succeed.
     fn check(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
-        let (mut held, mut deleted) = (0, 0);
+        let mut held = 0;
+        let mut deleted = 0;
         let is_held_already = |key: &Bytes| {
             let session = self.entry(key).and_then(|entry| entry.session);
             session.is_some() && session == context.session

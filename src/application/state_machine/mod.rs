@@ -67,7 +67,9 @@ pub struct Context {
 
 impl Default for Context {
     fn default() -> Context {
-        let (index, time, session) = (LogIndex::default(), Duration::ZERO, None);
+        let index = LogIndex::default();
+        let time = Duration::ZERO;
+        let session = None;
         Context { index, time, session, feature_level: 0, version: 1, caller: None }
     }
 }

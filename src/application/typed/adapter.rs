@@ -233,7 +233,9 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
         self.decode_query(query).filter(|(query, _)| T::is_long_query(query))?;
-        let (copy, context, query) = (self.clone(), *context, query.to_vec());
+        let copy = self.clone();
+        let context = *context;
+        let query = query.to_vec();
         Some(Frozen::new(move || copy.query_in(&context, &query)))
     }
 
@@ -267,7 +269,8 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn freeze(&self) -> Frozen {
-        let (state, version) = (self.state.clone(), self.version);
+        let state = self.state.clone();
+        let version = self.version;
         Frozen::new(move || state.save(version).into())
     }
 

@@ -73,7 +73,8 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
         eprintln!("topic {topic:?} was deleted during the backup, and is not in it");
     }
     let Contents { owner, last, partitions, record_bytes } = &report.contents;
-    let (node, cluster) = (owner.node, &owner.cluster);
+    let node = owner.node;
+    let cluster = &owner.cluster;
     let summary = match source {
         Source::Cluster => format!(
             "saved cluster {cluster} from node {node}, up to index {last}; {} with {record_bytes} bytes of records",
@@ -96,7 +97,8 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
 }
 
 fn warn_of_missing_writes(report: &Report) {
-    let (node, last) = (report.contents.owner.node, report.contents.last);
+    let node = report.contents.owner.node;
+    let last = report.contents.last;
     eprintln!(
         "warning: this backup has only the data of the stopped node {node}. It lacks any command that the cluster has acknowledged \
          after index {last}, and any record that the node's replicas have not received"
@@ -240,7 +242,8 @@ impl Options {
             }
             return Ok(client);
         }
-        let (certificate, key) = (holder.with_added_extension("pem"), holder.with_added_extension("key"));
+        let certificate = holder.with_added_extension("pem");
+        let key = holder.with_added_extension("key");
         let is_of_node = self.uses_node_certificate(config);
         if !certificate.exists() && !is_of_node {
             return Err(Failure(format!(
@@ -262,8 +265,8 @@ impl Options {
     }
 
     fn open(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
-        let (credentials, config) =
-            (files.read()?, ClientConfig { addresses: addresses.clone(), timeout: self.timeout });
+        let credentials = files.read()?;
+        let config = ClientConfig { addresses: addresses.clone(), timeout: self.timeout };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
         watch_quorum(&client, &addresses, self.timeout);
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
@@ -304,8 +307,9 @@ async fn announce_leaderless(client: Client) {
 /// Says how to save records that only a stopped node has.
 fn advice(node: &NodeFile) -> Result<String, Failure> {
     let credentials = node.settings.credentials(&node.path, &node.runnable.tls.files())?;
-    let (id, cluster, data_dir) =
-        (node.settings.node_id, &credentials.identity().cluster, node.runnable.data_dir.display());
+    let id = node.settings.node_id;
+    let cluster = &credentials.identity().cluster;
+    let data_dir = node.runnable.data_dir.display();
     Ok(format!(
         "Node {id} is stopped. If it has the missing records, start it, or save it alone with `backup --data-dir {data_dir} \
          --cluster {cluster} --node {id} --out FILE`"

@@ -137,7 +137,8 @@ pub fn is_local(address: SocketAddr) -> Result<(), String> {
 }
 
 fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
-    let (path, node) = (&file.runnable.data_dir, file.settings.node_id);
+    let path = &file.runnable.data_dir;
+    let node = file.settings.node_id;
     if file.has_lost_its_data() {
         return Err(NodeFileError::DataLost(path.clone()).to_string());
     }

@@ -77,7 +77,8 @@ impl Cluster {
         authority.write(folder.path())?;
         let (printed, standings) = mpsc::unbounded_channel();
         let names = free_addresses()?;
-        let (program, processes) = (program.to_owned(), SortedMap::new());
+        let program = program.to_owned();
+        let processes = SortedMap::new();
         let mut cluster = Cluster {
             program,
             wrapper,

@@ -26,13 +26,15 @@ pub fn grouped(root: Command) -> Command {
     // Building adds the `help` command. A copy is built, because subcommands must get their usage lines from the parse.
     let mut built = root.clone();
     built.build();
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         for command in names.iter().filter_map(|name| built.find_subcommand(name)) {
-            let (name, summary) = (command.get_name(), summary(command));
+            let name = command.get_name();
+            let summary = summary(command);
             let _ = writeln!(template, "  {literal}{name:<width$}{literal:#}  {summary}");
         }
     }

@@ -163,7 +163,8 @@ fn print_active(active: Option<&Active>) {
             (true, false) => "is being executed",
             (false, false) => "is not fully submitted yet",
         };
-        let (id, changes) = (plan.id, counted(plan.changes.len(), "change"));
+        let id = plan.id;
+        let changes = counted(plan.changes.len(), "change");
         println!("plan {id} {state}: {done} of {changes} done, {under_way} in progress, {waiting} waiting");
         if *is_paused {
             println!("some changes wait until a partition that has lost replicas can spare one again");

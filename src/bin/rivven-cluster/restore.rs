@@ -153,8 +153,8 @@ fn confirm_and_restore(
     let backup = open()?;
     let owner = backup.owner().clone();
     check_target(options, config, existing, &backup)?;
-    let (advice, survivor) =
-        (if options.independent { "" } else { ONLY_IF_ALL_ARE_LOST }, backup.survivor()?);
+    let advice = if options.independent { "" } else { ONLY_IF_ALL_ARE_LOST };
+    let survivor = backup.survivor()?;
     if from.is_file() && from != Path::new("-") {
         let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
         explain(&owner, &recovery, advice)?;
@@ -211,7 +211,8 @@ fn note_revoked_operator(config: &Path) {
 
 /// Warns if the restored node trusts nothing but an intermediate CA.
 fn note_missing_root(config: &Path) {
-    let (authority, trust) = (config.with_file_name("authority"), config.with_file_name("ca.pem"));
+    let authority = config.with_file_name("authority");
+    let trust = config.with_file_name("ca.pem");
     let is_copy = std::fs::read(&trust).ok() == std::fs::read(authority.join("ca.pem")).ok();
     if is_copy && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
         eprintln!(

@@ -105,7 +105,8 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         );
     }
     file.authority = options.authority.clone().unwrap_or(file.authority);
-    let (id, bind) = (file.settings.node_id, file.settings.bind_address);
+    let id = file.settings.node_id;
+    let bind = file.settings.bind_address;
     let address = file.runnable.advertise_address.clone();
     if options.timestamps || (!options.json && std::io::stdout().is_terminal()) {
         show_times();

@@ -92,7 +92,8 @@ async fn end(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Res
 
 fn print(session: &SessionStatus) {
     let owner = session.owner.map_or_else(|| "(unknown)".to_owned(), |owner| owner.to_string());
-    let (ttl, left) = (session.lifetime.as_secs(), session.remaining.as_secs());
+    let ttl = session.lifetime.as_secs();
+    let left = session.remaining.as_secs();
     let state = if session.is_ended { "ended" } else { "open" };
     println!("{:>10}  {owner:<24} {ttl:>8} {left:>8}  {state}", session.id.value());
     if let Some(description) = &session.description {

@@ -71,7 +71,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let state_near_limit =
         health.as_ref().filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
     if options.json {
-        let (machine, not_ready) = (machine.as_ref(), ready.as_ref().err().map(ToString::to_string));
+        let machine = machine.as_ref();
+        let not_ready = ready.as_ref().err().map(ToString::to_string);
         print_json(&StatusJson {
             status: &status,
             machine,

@@ -194,7 +194,8 @@ impl Channel {
 
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
-        let (limit, piece) = (self.limit(), self.limit().div_ceil(PIECES));
+        let limit = self.limit();
+        let piece = self.limit().div_ceil(PIECES);
         let current = self.calls.values().filter(|call| call.session == self.session);
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
         let (has_room, wanted) = match self.direction {
@@ -209,7 +210,9 @@ impl Channel {
             return None;
         }
         self.last += 1;
-        let (call, mut questions, mut bytes) = (self.last, Vec::new(), 0);
+        let call = self.last;
+        let mut questions = Vec::new();
+        let mut bytes = 0;
         while questions.len() < questions_max()
             && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= piece)
         {
@@ -218,14 +221,16 @@ impl Channel {
             if let Some(payload) = payload {
                 payload.fill(&mut addressed.question);
             }
-            let (is_urgent, backlog) = (addressed.question.is_urgent(), addressed.question.backlog());
+            let is_urgent = addressed.question.is_urgent();
+            let backlog = addressed.question.backlog();
             self.urgent += usize::from(is_urgent);
             self.turns.remove(&tag);
             self.open.insert(tag, Open { call, is_urgent, backlog });
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, it)| it.question.produce().is_some());
-        let (session, has_questions) = (self.session, !questions.is_empty());
+        let session = self.session;
+        let has_questions = !questions.is_empty();
         self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
         let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(piece), wait, questions };

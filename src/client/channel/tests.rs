@@ -14,7 +14,8 @@ const NOW: Instant = Instant::ORIGIN;
 fn channel(direction: Direction, questions: u32, request: &PartitionRequest) -> Channel {
     let mut channel = Channel::new(direction, Seed::new(1).stream("sessions", 0));
     for number in 0..questions {
-        let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number }, LeaderEpoch::new(1));
+        let partition = PartitionId { topic: TopicId::new(1), number };
+        let epoch = LeaderEpoch::new(1);
         let payload = (direction == Direction::Write)
             .then(|| Payload::Opaque(OpaqueBatch::new(1, 1, vec![0; 100_000])));
         channel.submit(Addressed { partition, epoch, question: Question::Plain(request.clone()) }, payload);
@@ -56,7 +57,9 @@ fn idle_reads_of_5000_partitions_hold_one_exchange() {
 
 /// Returns a reply with this many bytes of records for one question.
 fn full(tag: u64, bytes: usize) -> Reply {
-    let (first, epoch, records) = (Offset::default(), LeaderEpoch::new(1), vec![0; bytes].into());
+    let first = Offset::default();
+    let epoch = LeaderEpoch::new(1);
+    let records = vec![0; bytes].into();
     let batch = Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records };
     let answers = vec![(tag, Ok(Answer::Consumed { high_watermark: batch.end(), batches: vec![batch] }))];
     Reply::of_exchanged(&Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers })
@@ -128,7 +131,8 @@ fn queued_questions_fail_if_the_node_is_unreachable() {
 #[test]
 fn small_exchanges_of_a_producer_are_limited_in_number() {
     let mut channel = channel(Direction::Write, 0, &PartitionRequest::Offsets);
-    let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number: 0 }, LeaderEpoch::new(1));
+    let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    let epoch = LeaderEpoch::new(1);
     let mut in_flight = Vec::new();
     for _ in 0..=WRITES_MAX {
         let question = Question::Plain(PartitionRequest::Offsets);

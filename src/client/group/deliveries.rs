@@ -69,7 +69,8 @@ impl Deliveries {
     pub(super) fn take(&mut self, most: usize) -> Option<(GroupRecords, bool)> {
         let mut run = self.ready.pop_front_if(|_| self.in_work.is_none())?;
         let records: Vec<Consumed> = run.records.drain(..run.records.len().min(most.max(1))).collect();
-        let (position, token) = (run.start(), run.token);
+        let position = run.start();
+        let token = run.token;
         let continues = run.blocks_reader && run.records.is_empty();
         match (run.records.is_empty(), run.blocks_reader) {
             (true, _) => {}

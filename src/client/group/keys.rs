@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn stored_value_format_is_stable() {
-        let (keys, partition) = (GroupKeys::new("g", "t"), PartitionId { topic: TopicId::new(9), number: 3 });
+        let keys = GroupKeys::new("g", "t");
+        let partition = PartitionId { topic: TopicId::new(9), number: 3 };
         let mut position = RecordPosition::begin(partition, Offset::new(10), LeaderEpoch::new(4));
         position.advance(LeaderEpoch::new(6), Offset::new(60));
         assert_eq!(keys.decode_position(&[1, 9, 3, 60, 1, 6, 10, 1, 4]), Ok(Some(position)));

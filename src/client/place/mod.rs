@@ -360,7 +360,8 @@ impl Place {
                 self.follow(changes)?;
             }
             State::ReadsOpened(seen) => {
-                let (seen, page) = (*seen, decode::<Page>(answer)?);
+                let seen = *seen;
+                let page = decode::<Page>(answer)?;
                 let last = page.entries.first().and_then(|(_, entry)| index_in(&entry.value));
                 if last.is_some() && last >= self.token {
                     self.last = last;

@@ -20,7 +20,8 @@ struct Map {
 impl Map {
     fn execute(&mut self, transaction: &Transaction) -> Transacted {
         self.last += 1;
-        let (index, session) = (LogIndex::new(self.last), Some(LogIndex::new(1)));
+        let index = LogIndex::new(self.last);
+        let session = Some(LogIndex::new(1));
         let context = Context { session, ..Context::new(index, self.level) };
         self.answer = self.map.apply_in(&context, &transaction.encode());
         kv::decode_answer(&self.answer).unwrap().unwrap()
@@ -76,7 +77,8 @@ fn map() -> Map {
 #[test]
 fn queues_with_nested_names_do_not_overlap() {
     for (one, other) in [("a", "a/b"), ("a", "a/1/"), ("", "/"), ("1/a", "a")] {
-        let (one, other) = (Queue::Lock.prefix(one), Queue::Lock.prefix(other));
+        let one = Queue::Lock.prefix(one);
+        let other = Queue::Lock.prefix(other);
         assert!(!one.starts_with(&other) && !other.starts_with(&one), "{one} {other}");
     }
 }
@@ -168,7 +170,8 @@ fn participant_with_a_deleted_key_gets_lease_lost() {
 
 #[test]
 fn removing_a_deleted_entry_reports_lease_lost() {
-    let (mut map, numbers) = (map(), numbers());
+    let mut map = map();
+    let numbers = numbers();
     let mut place = map.enter(Rule::First, 0);
     map.execute(&Transaction::new().then(Operation::Delete(kv::Range::prefix(RECIPE_PREFIX))));
     place.leave(&numbers);
@@ -189,7 +192,8 @@ fn a_key_without_a_session_blocks_no_participant() {
 fn cancelled_entry_is_removed_only_after_earlier_commands_complete() {
     let mut numbers = numbers();
     let mut place = Place::new(Queue::Lock, "a", Rule::First, LogIndex::new(1), 0);
-    let (earlier, entry) = (numbers.begin(false).unwrap().unwrap(), numbers.begin(false).unwrap().unwrap());
+    let earlier = numbers.begin(false).unwrap().unwrap();
+    let entry = numbers.begin(false).unwrap().unwrap();
     numbers.end(entry);
     place.leave(&numbers);
     assert_eq!(place.removal(&numbers), None, "the entry could still be executed after it");
@@ -205,7 +209,8 @@ fn a_holder_that_changes_its_value_keeps_its_position_and_its_mode() {
     for (holds, waits) in pairs {
         for value in ["half done", SHARED, ALONE] {
             let mut map = map();
-            let (mut holder, mut waiter) = (map.enter(holds, 0), map.enter(waits, 1));
+            let mut holder = map.enter(holds, 0);
+            let mut waiter = map.enter(waits, 1);
             assert!(map.continues(&mut holder) && !map.continues(&mut waiter));
             map.execute(&Transaction::new().then(Operation::hold(holder.key().clone(), value)));
             assert!(!map.continues(&mut waiter), "{holds:?} with {value}");
@@ -238,8 +243,10 @@ fn legacy_lock_entry_is_exclusive_unless_its_value_is_shared() {
 #[test]
 fn overwriting_a_holders_key_never_creates_two_holders() {
     for (level, is_kept) in [(INDEXES, true), (SYSTEM_KEYS, false)] {
-        let (mut map, numbers) = (Map { level, ..map() }, numbers());
-        let (mut holder, mut waiter) = (map.enter(Rule::First, 0), map.enter(Rule::First, 1));
+        let mut map = Map { level, ..map() };
+        let numbers = numbers();
+        let mut holder = map.enter(Rule::First, 0);
+        let mut waiter = map.enter(Rule::First, 1);
         let mut holding = Holding::new(holder.key().clone(), holder.token.unwrap());
         map.execute(&Transaction::new().then(Operation::put(holder.key().clone(), ALONE)));
         assert_eq!(map.continues(&mut waiter), !is_kept);

@@ -54,7 +54,8 @@ fn conflict(first: (NodeId, &PeerName), second: (NodeId, &PeerName)) -> Option<A
         (false, true) => (second, first),
         (true, true) | (false, false) => return None,
     };
-    let (address, other_address) = (address.clone(), other_address.clone());
+    let address = address.clone();
+    let other_address = other_address.clone();
     Some(AddressConflict::Local { node, address, other, other_address })
 }
 

@@ -18,7 +18,8 @@ pub(crate) struct DryRun {
 impl ClusterState {
     /// Returns a copy that shares its memory with this state.
     pub(crate) fn dry_run(&self) -> DryRun {
-        let (sessions, rules) = (self.sessions.clone(), self.rules.clone());
+        let sessions = self.sessions.clone();
+        let rules = self.rules.clone();
         DryRun { sessions, rules, level: self.metadata.feature_level() }
     }
 }
@@ -34,7 +35,9 @@ impl DryRun {
         mut perform: impl FnMut(&Context, Effect<'_>) -> Bytes,
     ) -> bool {
         let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
-        let (rules, level, mut is_last) = (&mut self.rules, self.level, false);
+        let rules = &mut self.rules;
+        let level = self.level;
+        let mut is_last = false;
         let before = version_of(rules.as_ref());
         let call = |time, call: Call<'_>| {
             is_last |= matches!(

@@ -191,7 +191,9 @@ impl ClusterState {
         entry: &[u8],
         mut call: impl FnMut(Context, Call<'_>) -> Bytes,
     ) -> Applied {
-        let (metadata, directory, rules) = (&mut self.metadata, &self.directory, &mut self.rules);
+        let metadata = &mut self.metadata;
+        let directory = &self.directory;
+        let rules = &mut self.rules;
         let level = metadata.feature_level();
         let order = |command: &_| match reject_unsupported_level(command, metadata, directory) {
             Some(refusal) => (Err(refusal), Vec::new()),
@@ -288,7 +290,8 @@ impl ClusterState {
         self.enrollment.clear();
         self.directory.keep_only(survivor);
         self.metadata.keep_only(at, survivor, address);
-        let (level, version) = (self.metadata.feature_level(), self.version());
+        let level = self.metadata.feature_level();
+        let version = self.version();
         let end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::Ended(session) = call {
                 machine.session_ended(&context_at(at, level, version, time), session);
@@ -327,10 +330,14 @@ impl ClusterState {
     /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
     /// The copy shares large parts with the original.
     pub(crate) fn snapshot_later(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
-        let (sessions, directory, rules) =
-            (self.sessions.clone(), self.directory.clone(), self.rules.clone());
-        let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
-        let (policy, descent) = (self.policy.clone(), self.descent.clone());
+        let sessions = self.sessions.clone();
+        let directory = self.directory.clone();
+        let rules = self.rules.clone();
+        let metadata = self.metadata.share();
+        let enrollment = self.enrollment.clone();
+        let id = self.id;
+        let policy = self.policy.clone();
+        let descent = self.descent.clone();
         let coexistence = self.coexistence.clone();
         let virtual_nodes = self.virtual_nodes;
         move |state| {
@@ -587,7 +594,8 @@ mod tests {
 
     #[test]
     fn command_is_applied_with_the_active_version_even_after_a_snapshot() {
-        let (mut state, mut machine) = (ClusterState::default(), Versions::default());
+        let mut state = ClusterState::default();
+        let mut machine = Versions::default();
         let mut at = Position { index: LogIndex::new(1), term: Term::new(2) };
         let command =
             crate::cluster_state::session::Proposal::Command("x".into()).seal(ClusterTime::default());
@@ -652,7 +660,8 @@ mod tests {
             let mut state = ClusterState { id: Some(original), descent, ..ClusterState::default() };
             let listing = Listing { address: "node2:1".parse().unwrap(), token: Token::new(7), votes: true };
             state.directory.list(lost, listing);
-            let (after, members) = (Generation::default(), vec![survivor, lost]);
+            let after = Generation::default();
+            let members = vec![survivor, lost];
             let succession = Succession { origin: Origin::Restore, new_id, after, members };
             state.succeed(LogIndex::new(9), survivor, &succession, 0);
             assert_eq!(state.id(), Some(id));

@@ -503,7 +503,8 @@ impl Sessions {
         | Record::Time(time)
         | Record::Control(time, _)) = record;
         self.pass(time, level, &mut call);
-        let (now, caller) = (self.time, stamp.as_ref().map(|stamp| &stamp.caller));
+        let now = self.time;
+        let caller = stamp.as_ref().map(|stamp| &stamp.caller);
         match record {
             Record::Command(_, command) => Applied::Answered {
                 at,

@@ -367,7 +367,8 @@ fn client_can_end_its_session_from_level_4() {
         let session = leases.open(0, 1)[0];
         let ended = leases.apply(1, &empty(session, Ticket::END, 1));
         assert_matches!(ended, Applied::Answered { is_new: false, .. });
-        let (is_open, again) = (level < SESSIONS_END, leases.apply(2, &empty(session, Ticket::END, 1)));
+        let is_open = level < SESSIONS_END;
+        let again = leases.apply(2, &empty(session, Ticket::END, 1));
         assert_eq!((leases.sessions.count() == 1, again != Applied::Expired), (is_open, is_open));
         assert_eq!(leases.learned.len(), usize::from(!is_open));
     }

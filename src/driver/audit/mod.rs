@@ -86,7 +86,8 @@ pub(crate) struct AuditLog(Mutex<SortedMap<(Option<Principal>, Kind), Window>>);
 impl AuditLog {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.
     fn admit(&self, caller: Option<Principal>, kind: Kind) -> Option<u64> {
-        let (now, mut windows) = (Instant::now(), lock(&self.0));
+        let now = Instant::now();
+        let mut windows = lock(&self.0);
         if windows.len() >= WINDOWS_MAX && !windows.contains_key(&(caller, kind)) {
             windows.retain(|_, window| now < window.ends);
         }
@@ -135,8 +136,8 @@ pub(crate) fn write(
 ) {
     let caller = sender.map_or_else(|| "unknown".to_owned(), |sender| sender.principal.to_string());
     let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
-    let (address, suppressed) =
-        (address.map(tracing::field::display), Some(suppressed).filter(|count| *count > 0));
+    let address = address.map(tracing::field::display);
+    let suppressed = Some(suppressed).filter(|count| *count > 0);
     let request = text(TEXT_BYTES_MAX, request);
     match result.map(|it| text(TEXT_BYTES_MAX, it)).map_err(|it| text(TEXT_BYTES_MAX, it)) {
         Ok(result) => {

@@ -116,7 +116,8 @@ impl<T: Operation> StorageThread<T> {
         maintenance: Maintenance,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
         let shared = Arc::new(Shared::new(storage, outbox, maintenance));
-        let ((alive, gone), own) = (oneshot::channel::<()>(), Arc::clone(&shared));
+        let (alive, gone) = oneshot::channel::<()>();
+        let own = Arc::clone(&shared);
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
             own.serve();
             drop(alive);

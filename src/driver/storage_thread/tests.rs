@@ -44,7 +44,8 @@ impl Storage for Hanging {
 
 /// Writes until a write hangs on the runtime's thread. The storage thread may take earlier ones.
 async fn hung_disk() -> (ThreadDisk, Sender<Outcome>) {
-    let ((hangs, mut has_hung), (outcome, outcomes)) = (mpsc::unbounded_channel(), channel());
+    let (hangs, mut has_hung) = mpsc::unbounded_channel();
+    let (outcome, outcomes) = channel();
     let mut disk = ThreadDisk::start(Hanging { hangs, outcomes }).unwrap();
     for _ in 0..1000 {
         disk.submit_while_idle(WriteBatch::default());

@@ -233,7 +233,8 @@ impl Ring {
     ///
     /// The next recording starts with the next call of [`Ring::settled`].
     pub fn take(&mut self, reason: Reason) -> Option<Tape> {
-        let (older, newer) = (self.older.take(), self.newer.take());
+        let older = self.older.take();
+        let newer = self.newer.take();
         if core::mem::take(&mut self.begins_anew) {
             return None;
         }

@@ -20,7 +20,8 @@ fn steps_span_blocks_in_order_and_blocks_are_reused() {
         }
         blocks
     };
-    let (older, newer) = (written(Blocks::default()), written(Blocks::default().cleared()));
+    let older = written(Blocks::default());
+    let newer = written(Blocks::default().cleared());
     let free = written(Blocks::default()).cleared().free;
     assert!(!free.is_empty() && free.iter().all(|block| block.capacity() <= BLOCK_BYTES * 2));
     let blocks = older.into_full().chain(newer.into_full());

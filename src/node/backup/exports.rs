@@ -146,7 +146,8 @@ impl Exports {
 /// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
 fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
     let fits_view = |at| !cx.is_on_disk || (at == session.snapshot && !cx.lacks_state);
-    let (raft, snapshot) = (cx.raft.as_ref()?, cx.snapshot.as_ref().filter(|latest| fits_view(latest.at))?);
+    let raft = cx.raft.as_ref()?;
+    let snapshot = cx.snapshot.as_ref().filter(|latest| fits_view(latest.at))?;
     let entries =
         raft.committed_after(snapshot.at.index).filter(|entries| entries.last() >= session.includes)?;
     let source = Source {

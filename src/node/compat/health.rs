@@ -183,7 +183,8 @@ mod tests {
             }),
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
-        let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));
+        let reason = Err::<(), u32>(200);
+        let text = Err::<(), &str>("it is busy");
         let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>);
         assert_eq!(Health::from_fields(&later).unwrap().ready, Err(NotReady::Other("it is busy".into())));
     }

@@ -19,7 +19,8 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
     let with_data =
         |tagged: Tagged, data: &[u8]| Request::QueryStale { query: tagged.encode_with_data(data) };
     // The node needs no ID for a job of which only one runs at a time.
-    let (executor, other) = (JobId::new(0), JobId::new(1));
+    let executor = JobId::new(0);
+    let other = JobId::new(1);
     let (job, request) = match result {
         JobResult::SnapshotBuilt(state) => return Input::SnapshotBuilt(state),
         JobResult::Executed { count } => (executor, plain(Tagged::Executed { count })),

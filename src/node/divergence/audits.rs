@@ -115,7 +115,8 @@ impl Audits {
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
         self.last =
             Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None, is_outdated: false });
-        let (version, level) = (cx.cluster_state.version(), cx.metadata().feature_level());
+        let version = cx.cluster_state.version();
+        let level = cx.metadata().feature_level();
         let hash = move |rows: RowDigest| {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;

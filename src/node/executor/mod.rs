@@ -275,7 +275,8 @@ impl Part for Executor {
     fn handle_timeout(&mut self, cx: &mut Context) {
         if let Some(running) = self.running.as_mut().filter(|running| running.reports_at <= cx.now) {
             running.reports_at = cx.now + REPORT_INTERVAL;
-            let (applied, duration) = (cx.applied, cx.now.saturating_since(running.since));
+            let applied = cx.applied;
+            let duration = cx.now.saturating_since(running.since);
             cx.event(Event::StateMachineBusy { applied, duration });
         }
         if let Some(leader) = cx.leader().filter(|_| self.notifies_at(cx).is_some_and(|due| due <= cx.now)) {

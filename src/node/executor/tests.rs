@@ -164,7 +164,8 @@ fn count_replies(cluster: &Cluster<Text>, is_counted: impl Fn(&Reply) -> bool) -
 #[test]
 fn a_hanging_state_machine_causes_backpressure_and_no_election() {
     let mut cluster = hanging();
-    let (leader, term) = (cluster.leader(), cluster.nodes[&1].standing().unwrap().term);
+    let leader = cluster.leader();
+    let term = cluster.nodes[&1].standing().unwrap().term;
     for _ in 0..1000 {
         send(&mut cluster, leader, command("x"));
     }
@@ -473,7 +474,8 @@ fn queries_know_the_time_on_every_node_of_an_idle_cluster() {
 #[test]
 fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
     let mut cluster = Cluster::form((1..=3).map(|_| Text::default()).collect());
-    let (leader, follower) = (cluster.leader(), cluster.leader() % 3 + 1);
+    let leader = cluster.leader();
+    let follower = cluster.leader() % 3 + 1;
     cluster.pass(100 * SECOND);
     cluster.stop(follower);
     cluster.start(follower, Text::default()).unwrap();

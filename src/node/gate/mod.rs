@@ -353,7 +353,8 @@ pub(super) fn birth(snapshot: Snapshot) -> Persist {
 
 /// Builds the first durable Raft state of a node that joins an existing cluster.
 pub(super) fn first_of(first: &crate::raft::Recovered) -> Persist {
-    let (snapshot, hard_state) = (Some(first.snapshot.clone()), Some(first.hard_state));
+    let snapshot = Some(first.snapshot.clone());
+    let hard_state = Some(first.hard_state);
     Persist { snapshot, hard_state, must_sync: true, ..Persist::default() }
 }
 

@@ -144,7 +144,8 @@ impl Diagnosis {
             found.extend(ready.err().filter(|_| self.unready >= UNREADY_REVIEWS).map(Problem::NotReady));
         }
         let subjects = |all: &[Problem]| -> BTreeSet<_> { all.iter().map(subject).collect() };
-        let (before, after) = (subjects(&self.problems), subjects(&found));
+        let before = subjects(&self.problems);
+        let after = subjects(&found);
         for ended in self.problems.drain(..).filter(|problem| !after.contains(&subject(problem))) {
             cx.event(Event::ProblemEnded(ended));
         }
@@ -279,7 +280,8 @@ mod tests {
 
     /// Returns `is_heard` of each problem that a node reports about a peer to which it has lost its connection.
     fn reports(is_heard_in_review: impl Fn(u32) -> bool) -> Vec<bool> {
-        let (mut node, mut reports) = (start(formed(), Instant::ORIGIN), Vec::new());
+        let mut node = start(formed(), Instant::ORIGIN);
+        let mut reports = Vec::new();
         for state in [LinkState::Up { node: id(2) }, LinkState::Down { reason: "closed".to_owned() }] {
             node.handle(node.core.cx.now, Input::Link { name: "node2:9093".parse().unwrap(), state });
         }

@@ -70,7 +70,8 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn has_left(&self) -> bool {
-        let (cx, State { forwards, leaving, proposals, tracker, .. }) = (&self.cx, &self.state);
+        let cx = &self.cx;
+        let State { forwards, leaving, proposals, tracker, .. } = &self.state;
         let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
         let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
         leaving.since.is_some()

@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn follower_does_not_redirect_to_a_stopped_leader() {
         let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default(), KeyValue::default()]);
-        let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
+        let leader = cluster.leader();
+        let command = Request::Propose(Proposal::Command("command".into()));
         let follower = leader % 3 + 1;
         let reply = cluster.ask(follower, Caller::Client, command.clone());
         assert_matches!(reply, Reply::Rejected(Rejection::NotLeader { address: Some(_), .. }));

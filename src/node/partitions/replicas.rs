@@ -134,7 +134,8 @@ impl ReplicaHost {
     }
 
     fn note_changed(&mut self, cx: &Context, delta: &Delta) {
-        let (own, metadata) = (cx.config.id, cx.cluster_state.metadata());
+        let own = cx.config.id;
+        let metadata = cx.cluster_state.metadata();
         let changed = &mut self.changed;
         let is_ours = |id: &PartitionId| {
             metadata.partition(*id).is_some_and(|partition| partition.replicas.contains(&own))
@@ -352,7 +353,8 @@ impl Part for ReplicaHost {
         {
             let own = cx.config.id;
             let refused = all.iter().zip(answers).filter(|(alteration, _)| alteration.leader == own);
-            let (now, replicas) = (cx.now, &mut self.replicas);
+            let now = cx.now;
+            let replicas = &mut self.replicas;
             for (alteration, answer) in refused {
                 if let (Some(replicas), Err(refusal)) = (replicas.as_mut(), answer) {
                     replicas.refused(now, alteration, refusal);

@@ -161,7 +161,8 @@ impl Durable {
             return Ok(());
         }
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let (hard_state, entries) = (self.hard_state, self.entries.clone());
+        let hard_state = self.hard_state;
+        let entries = self.entries.clone();
         Ok(Recovered { snapshot, hard_state, entries }.check(node)?)
     }
 }

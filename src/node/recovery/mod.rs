@@ -299,7 +299,8 @@ pub(super) fn complete(
     found.clone().check(own)?;
     let Recovered { snapshot, hard_state, entries } = found;
     let mut cluster_state = restore_machine(&snapshot, state_machine)?;
-    let (database, end) = (cx.jobs.database.clone(), entries.last().map_or(snapshot.at, |last| last.at));
+    let database = cx.jobs.database.clone();
+    let end = entries.last().map_or(snapshot.at, |last| last.at);
     let last = marks::last_unmarked(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
         && let Some(gap) = database.begin_recovery(last, index).map_err(DatabaseError::from)?

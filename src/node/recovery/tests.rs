@@ -105,7 +105,9 @@ fn leads_all(node: &Node<KeyValue>) -> bool {
 }
 
 fn ask(node: &mut Node<KeyValue>, proposal: Proposal) -> Reply {
-    let (id, from, request) = (RequestId::new(1), Caller::Operator, Request::Propose(proposal));
+    let id = RequestId::new(1);
+    let from = Caller::Operator;
+    let request = Request::Propose(proposal);
     node.handle(node.core.cx.now, Input::Request { id, from, request });
     let [(_, reply)] = &replies(settle(node))[..] else { panic!("one request, one answer") };
     reply.clone()
@@ -170,7 +172,8 @@ fn backup_restored_twice_uses_different_leader_epochs() {
         pass_until(&mut node, leads_all);
         node.metadata().all_partitions().map(|(_, partition)| partition.leader_epoch).collect()
     };
-    let (first, second) = (epochs(WALL), epochs(WallSeconds(WALL.0 + 1)));
+    let first = epochs(WALL);
+    let second = epochs(WallSeconds(WALL.0 + 1));
     assert!(first.iter().max() < second.iter().min(), "{first:?} {second:?}");
 }
 
@@ -184,7 +187,8 @@ fn kv_value(value: &'static str) -> Bytes {
 #[test]
 fn forced_recovery_never_reuses_an_index_or_term() {
     let survivor = disk().survive_at(id(1), WALL).unwrap();
-    let (index, term) = (u64::from(WALL.0) * INDEXES_PER_SECOND, u64::from(WALL.0) * TERMS_PER_SECOND);
+    let index = u64::from(WALL.0) * INDEXES_PER_SECOND;
+    let term = u64::from(WALL.0) * TERMS_PER_SECOND;
     let mut node = start(after(disk(), survivor.batch));
     pass_until(&mut node, leads_all);
     assert!(node.standing().unwrap().term > Term::new(term), "fencing tokens are terms");

@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_rebuilt_node_with_a_lower_boot_number_can_forward() {
-        let (mut forwards, node) = (Forwards::default(), NodeId::new(2).unwrap());
+        let mut forwards = Forwards::default();
+        let node = NodeId::new(2).unwrap();
         let mut is_new =
             |boot| forwards.is_new(Term::new(3), node, CallId { node, boot: BootId::new(boot), number: 1 });
         assert!(is_new(7 << 59) && is_new(5 << 59) && is_new((5 << 59) + 1));
@@ -228,7 +229,8 @@ mod tests {
 
     #[test]
     fn queued_proposal_goes_to_the_leader_whose_answer_it_awaits() {
-        let (mut cx, mut forwards) = (follower().core.cx, Forwards::default());
+        let mut cx = follower().core.cx;
+        let mut forwards = Forwards::default();
         for leader in [2, 3] {
             let submitted = Submitted { sender: None, proposal: Proposal::Command("command".into()) };
             forwards.forward(&mut cx, RequestId::new(leader), id(leader), submitted);

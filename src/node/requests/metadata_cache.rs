@@ -73,7 +73,8 @@ impl MetadataCache {
         if self.readers.is_empty() || self.writing.is_some() {
             return None;
         }
-        let (id, readers) = (JobId::at(cx.now), core::mem::take(&mut self.readers));
+        let id = JobId::at(cx.now);
+        let readers = core::mem::take(&mut self.readers);
         self.writing = Some(EncodeJob { id, changed: watchers.last_news(), applied: cx.applied, readers });
         Some(Work::Metadata(id, Box::new(cx.metadata().share())))
     }

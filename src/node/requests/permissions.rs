@@ -48,7 +48,8 @@ impl Submitted {
             (Proposal::Once { ticket, .. }, _)
                 if cx.cluster_state.session_table().is_foreign(&stamp, ticket) =>
             {
-                let (caller, session) = (sender.principal, ticket.session);
+                let caller = sender.principal;
+                let session = ticket.session;
                 return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
             }
             (Proposal::Once { ticket: Ticket { session, number: Ticket::END, .. }, .. }, Some(_))

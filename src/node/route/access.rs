@@ -49,8 +49,8 @@ impl Core<'_> {
         if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
             return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
         }
-        let (command, before) =
-            (ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());
+        let command = ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time());
+        let before = cx.last_index();
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
         // The next commands are appended before Raft outputs this entry.
         if cx.last_index() > before {
@@ -112,7 +112,8 @@ impl Core<'_> {
         if let Err(rejection) = check_sender(&self.cx, sender, Rank::Client) {
             return self.cx.reject(rejection);
         }
-        let (cx, state) = (&self.cx, &self.cx.cluster_state);
+        let cx = &self.cx;
+        let state = &self.cx.cluster_state;
         let answer = match query {
             AccessQuery::OwnGrants => {
                 AccessAnswer::OwnGrants(grants_of(cx, state.policy(), sender).map(Vec::from))

@@ -29,7 +29,8 @@ impl Core<'_> {
     /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
     /// one has done enough. What the executor has applied cannot wait, so a task has at most one such entry.
     pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
-        let (before, mut entries) = (self.cx.applied, entries.into_iter());
+        let before = self.cx.applied;
+        let mut entries = entries.into_iter();
         for entry in entries.by_ref() {
             self.cx.applied_bytes += to_u64(entry.length());
             let applied = self.apply_entry(&entry);
@@ -63,9 +64,13 @@ impl Core<'_> {
     }
 
     fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
-        let (host, comparison) = (&mut self.host, &mut self.state.comparison);
-        let (partitions_before, mut ended) = (self.cx.metadata().partitions(), 0);
-        let (version, mut control_entry, mut failure) = (self.cx.cluster_state.version(), None, None);
+        let host = &mut self.host;
+        let comparison = &mut self.state.comparison;
+        let partitions_before = self.cx.metadata().partitions();
+        let mut ended = 0;
+        let version = self.cx.cluster_state.version();
+        let mut control_entry = None;
+        let mut failure = None;
         let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
@@ -143,7 +148,8 @@ impl Core<'_> {
 
     /// Describes a failure of the state machine at the entry that is being applied.
     fn failure(&self, error: CallError) -> StateMachineFailure {
-        let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
+        let index = self.cx.applied;
+        let version = self.cx.cluster_state.version();
         StateMachineFailure { index, version, is_restoring: false, message: error.message }
     }
 
@@ -222,7 +228,8 @@ impl Core<'_> {
     /// replace the log with it.
     pub(super) fn hash_state_at_mark(&mut self) {
         let Core { cx, state, host, .. } = self;
-        let (mark, mut answers) = (cx.applied, state.comparison.answers);
+        let mark = cx.applied;
+        let mut answers = state.comparison.answers;
         let hashed = host.hash_state(state.comparison.hash_options(cx), &mut answers);
         state.comparison.note_length(mark, hashed.length);
         cx.note_work(MARK_WORK);

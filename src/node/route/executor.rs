@@ -188,7 +188,8 @@ impl Core<'_> {
             }
             TaskKind::HashState => self.hash_state_at_mark(),
             TaskKind::Audit => {
-                let (copy, rows) = (self.host.freeze(), self.host.take_row_hasher());
+                let copy = self.host.freeze();
+                let rows = self.host.take_row_hasher();
                 self.state.audits.begin(&mut self.cx, copy, rows);
             }
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),

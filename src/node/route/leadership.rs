@@ -11,7 +11,8 @@ impl Core<'_> {
     /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.
     pub(in crate::node) fn review_leadership(&mut self) {
         if self.state.leadership.is_due(&self.cx) {
-            let (fitness, queued) = (self.measure_fitness(), self.state.proposals.throttle.len());
+            let fitness = self.measure_fitness();
+            let queued = self.state.proposals.throttle.len();
             self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
             if self.accepts_only_deletions() {
                 self.report_command_limit();

@@ -38,8 +38,8 @@ impl Core<'_> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
         self.install_restored();
-        let (is_behind, is_leaving) =
-            (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
+        let is_behind = self.state.executor.is_behind(&self.cx);
+        let is_leaving = self.state.leaving.is_closed();
         let timers = self.state.lease_timer.timers_under_way(&self.cx);
         self.state.proposals.release_held(&mut self.cx, timers, is_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {

@@ -65,7 +65,8 @@ impl Core<'_> {
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
         let Some((from, meta, parts)) = complete else { return };
         if self.cx.is_large(meta.length) {
-            let (decoder, rules) = (self.inline_decoder(), self.state.binary_versions.own.clone());
+            let decoder = self.inline_decoder();
+            let rules = self.state.binary_versions.own.clone();
             self.cx.jobs.begin_to_join(parts, meta.checksum, decoder, rules);
             return self.state.snapshots.hand_out(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
@@ -80,7 +81,8 @@ impl Core<'_> {
 
     /// Continues with the result of a job.
     pub(in crate::node) fn snapshot_built(&mut self, state: Bytes) {
-        let (cx, snapshots) = (&mut self.cx, &mut self.state.snapshots);
+        let cx = &mut self.cx;
+        let snapshots = &mut self.state.snapshots;
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
                 if state.is_empty() {
@@ -120,7 +122,8 @@ impl Core<'_> {
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
-                let (length, mut decoded) = (self.received_length(), self.cx.jobs.take_restored());
+                let length = self.received_length();
+                let mut decoded = self.cx.jobs.take_restored();
                 if !self.cx.is_offloaded && self.may_restore() {
                     self.restore_received(decoded.as_mut());
                 }
@@ -256,7 +259,9 @@ impl Core<'_> {
         let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
         if self.has_durable_entry(snapshot.at) {
             // This node may have acknowledged later entries, so it keeps them.
-            let (from, term, snapshot) = (*from, *term, snapshot.clone());
+            let from = *from;
+            let term = *term;
+            let snapshot = snapshot.clone();
             transfer_done(&mut self.cx, from, term, &snapshot);
             self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
             self.state.snapshots.task = None;
@@ -281,7 +286,8 @@ impl Core<'_> {
         self.cx.applied = at.index;
         self.state.each(|part| part.handle_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
-            let (at, deltas) = (self.cx.applied, Vec::new());
+            let at = self.cx.applied;
+            let deltas = Vec::new();
             self.cx.event(Event::Metadata { at, deltas });
         }
     }
@@ -310,6 +316,7 @@ impl Core<'_> {
 /// Describes a panic while a snapshot was restored.
 fn failure_in(snapshot: &Snapshot, message: String) -> StateMachineFailure {
     let rules = ClusterState::rules_in(&snapshot.state).unwrap_or_default();
-    let (index, version) = (snapshot.at.index, rules.map_or(1, |rules| rules.version));
+    let index = snapshot.at.index;
+    let version = rules.map_or(1, |rules| rules.version);
     StateMachineFailure { index, version, is_restoring: true, message }
 }

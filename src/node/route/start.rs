@@ -53,7 +53,8 @@ impl Core<'_> {
         }
         if durable.standing.cluster().is_some() {
             let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
-            let (hard_state, entries) = (durable.hard_state, durable.entries);
+            let hard_state = durable.hard_state;
+            let entries = durable.entries;
             // A cluster that has never had a leader is still new.
             self.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(self.cx.now);
             let found = Recovered { snapshot, hard_state, entries };
@@ -102,7 +103,8 @@ fn start_formation(
 ) -> Result<Formation, StartError> {
     let is_used = founding == Founding::Never && standing.is_founding();
     let standing = if is_used { formation::FormationState::Fresh } else { standing };
-    let (address, peers) = (config.address.clone(), config.peers.clone());
+    let address = config.address.clone();
+    let peers = config.peers.clone();
     if founding != Founding::Unrestricted && standing == formation::FormationState::Fresh && peers.is_empty()
     {
         return Err(StartError::NoFoundingRecord);

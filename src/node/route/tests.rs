@@ -36,7 +36,9 @@ const LAST: LogIndex = LogIndex::new(24);
 /// The disk of a node that was killed after node 2 had been fenced and unfenced ten times. Each of these entries changes
 /// all partitions, and all entries together have a few kilobytes.
 fn disk() -> Durable {
-    let (node, epoch, reason) = (id(2), NodeEpoch::new(2), FenceReason::Dead);
+    let node = id(2);
+    let epoch = NodeEpoch::new(2);
+    let reason = FenceReason::Dead;
     let address = "node2:9093".parse().unwrap();
     let register = Command::RegisterNode(Registration::new(node, Token::new(0), BootId::new(1), address));
     let spec = TopicSpec::for_test("t", 1, 1);

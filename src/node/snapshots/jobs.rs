@@ -66,7 +66,8 @@ impl Jobs {
     ) {
         self.next_checksum = Default::default();
         self.failure = Default::default();
-        let (checksum, failure) = (Arc::clone(&self.next_checksum), Arc::clone(&self.failure));
+        let checksum = Arc::clone(&self.next_checksum);
+        let failure = Arc::clone(&self.failure);
         let database = self.database.clone();
         self.begin(move || {
             let synced = database

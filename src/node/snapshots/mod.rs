@@ -259,7 +259,8 @@ impl Snapshots {
     pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.waits_until = None;
-        let (at, membership) = (raft.applied_position(), raft.membership().clone());
+        let at = raft.applied_position();
+        let membership = raft.membership().clone();
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
         cx.applied_bytes = 0;
         self.is_wanted = false;
@@ -324,7 +325,8 @@ impl Snapshots {
             return;
         }
         cx.stats.snapshots_built += 1;
-        let (at, membership) = (snapshot.at, snapshot.membership.clone());
+        let at = snapshot.at;
+        let membership = snapshot.membership.clone();
         let retained = cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, needed));
         self.task = Some(SnapshotTask::Recording);
         cx.gate.compact(snapshot.clone());
@@ -432,7 +434,8 @@ fn entries_to_retain(
     snapshot: &Snapshot,
     needed: &SortedMap<NodeId, LogIndex>,
 ) -> u64 {
-    let (end, limits) = (snapshot.at.index, cx.config.limits);
+    let end = snapshot.at.index;
+    let limits = cx.config.limits;
     let usual = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
     let lacking: Vec<u64> =
         needed.values().map(|next| end.next().value().saturating_sub(next.value())).collect();

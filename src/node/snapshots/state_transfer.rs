@@ -412,7 +412,8 @@ mod tests {
     #[test]
     fn only_members_get_pieces_of_the_state() {
         for (from, sent) in [(id(2), 5), (id(3), 0)] {
-            let (mut cx, mut transfer) = (leader().core.cx, StateTransfer::default());
+            let mut cx = leader().core.cx;
+            let mut transfer = StateTransfer::default();
             transfer.handle_request(&mut cx, from, 1, Bytes::new());
             transfer.handle_served(&mut cx, from, "piece".into());
             assert_eq!(cx.state_bytes_sent, sent);

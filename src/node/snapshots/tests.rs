@@ -36,7 +36,8 @@ fn entries_retained_after_compaction_are_bounded_in_bytes() {
     let limits = Limits { snapshot_bytes: 1024 * KIB, retained_bytes: 512 * KIB, ..config().limits };
     let config = Config { limits, ..config() };
     let started = Node::start(config, Seed::new(1), formed(), KeyValue::default(), Instant::ORIGIN);
-    let (mut node, mut most) = (elected(started.unwrap()), 0);
+    let mut node = elected(started.unwrap());
+    let mut most = 0;
     for request in 1..=300 {
         propose(&mut node, request, 16 * 1024);
         settle(&mut node);
@@ -122,7 +123,9 @@ fn entries_after_a_snapshot_stay_until_the_follower_that_receives_it_has_them() 
     else {
         panic!("{outputs:?}")
     };
-    let (term, at, until) = (meta.term, meta.at, meta.length);
+    let term = meta.term;
+    let at = meta.at;
+    let until = meta.length;
     write(&mut node);
     let received = SnapshotMessage::Received { term, at, until, is_done: true };
     told_by_learner(&mut node, Message::Transfer(received));

@@ -83,7 +83,8 @@ impl Outgoing {
     /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
     fn probe(&mut self, cx: &mut Context, to: NodeId) {
         self.is_probing = true;
-        let (meta, offset) = (self.meta.clone(), self.meta.length);
+        let meta = self.meta.clone();
+        let offset = self.meta.length;
         cx.send_to(
             to,
             PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes: Bytes::new() }),
@@ -213,7 +214,8 @@ impl Transfers {
         };
         let state = snapshot.state.clone();
         let again_at = cx.now + transfer_patience(cx);
-        let (window, is_probing) = (Window::default(), false);
+        let window = Window::default();
+        let is_probing = false;
         let mut outgoing = Outgoing {
             meta,
             state,
@@ -381,7 +383,8 @@ impl Transfers {
             self.discard_incoming(cx);
             return None;
         }
-        let (from, meta) = (*from, meta.clone());
+        let from = *from;
+        let meta = meta.clone();
         if let Err(refusal) = admit_snapshot(cx, join, snapshots, from, &meta) {
             if refusal == Refusal::SnapshotBehind {
                 acknowledge(cx, from, &meta, meta.length, true);
@@ -404,7 +407,8 @@ impl Part for Transfers {
 
     /// Sends a probe to each silent follower, or gives its transfer up after too many.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let (now, again_at) = (cx.now, cx.now + transfer_patience(cx));
+        let now = cx.now;
+        let again_at = cx.now + transfer_patience(cx);
         for (node, outgoing) in &mut self.outgoing {
             if outgoing.asks_at.take_if(|at| *at <= now).is_some() {
                 outgoing.probe(cx, *node);

@@ -77,7 +77,8 @@ impl Controller {
         let mut due: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
         let first = self.examined.map_or(0, |examined| due.partition_point(|node| *node < examined.node));
         due.rotate_left(first);
-        let (mut commands, mut looked_at) = (Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut looked_at = 0;
         for node in due {
             let begins = LeaderRebalance { node, after: None, is_settled: true };
             let mut examined = self.examined.filter(|examined| examined.node == node).unwrap_or(begins);

@@ -161,7 +161,8 @@ impl Controller {
         is_member: bool,
         life: Option<Life>,
     ) -> Verdict {
-        let (delay, longest) = (self.settings.fence_delay, self.settings.silence_max);
+        let delay = self.settings.fence_delay;
+        let longest = self.settings.silence_max;
         let silence = self.silence(now, watch);
         let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.beat.is_leaving);
         let is_stopping = record.state == NodeState::ShuttingDown;
@@ -215,7 +216,9 @@ impl Controller {
             return Some(Command::RegisterNode(registration));
         }
         let record = metadata.node(id)?;
-        let (node, epoch, seen) = (id, record.epoch, record.changed);
+        let node = id;
+        let epoch = record.epoch;
+        let seen = record.changed;
         match verdict {
             Verdict::Fence(reason) => Some(Command::FenceNode { node, epoch, seen, reason: *reason }),
             Verdict::Unfence => {

@@ -99,7 +99,9 @@ impl Stored {
     /// Creates an empty log that begins at `start`.
     #[must_use]
     pub fn new(partition: PartitionId, start: Offset, high_watermark: Offset) -> Stored {
-        let (epochs, producers, chunks) = (Epochs::default(), Producers::default(), Chunks::default());
+        let epochs = Epochs::default();
+        let producers = Producers::default();
+        let chunks = Chunks::default();
         Stored { partition, start, end: start, epochs, producers, chunks, high_watermark }
     }
 
@@ -325,7 +327,8 @@ impl<T> Logs<T> {
             let batches = log.batches.iter().map(entry).collect();
             (*partition, Log { start, end, high_watermark, batches })
         };
-        let (summaries, damage) = (self.summaries.clone(), self.damage.clone());
+        let summaries = self.summaries.clone();
+        let damage = self.damage.clone();
         Logs {
             all: self.all.iter().map(log).collect(),
             room: self.room,
@@ -492,7 +495,9 @@ impl<T> Log<T> {
     /// Returns the batches that match a [`Read`].
     pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
         let place = self.batches.partition_point(|batch| batch.end() <= read.from);
-        let (until, mut left, mut is_first) = (read.until, read.bytes, true);
+        let until = read.until;
+        let mut left = read.bytes;
+        let mut is_first = true;
         self.batches.iter().skip(place).take_while(move |batch| {
             let bytes = to_usize(batch.length);
             let fits = is_first || (batch.end() <= until && bytes <= left);
@@ -598,7 +603,8 @@ mod tests {
         for (start, is_whole) in [(1, true), (2, false)] {
             let mut log = Log { end: Offset::new(4), ..Log::new(Offset::new(start)) };
             for first in [0, 2].map(Offset::new) {
-                let (epoch, time) = (LeaderEpoch::new(1), WallSeconds::UNKNOWN);
+                let epoch = LeaderEpoch::new(1);
+                let time = WallSeconds::UNKNOWN;
                 log.place(Entry { first, epoch, count: 2, stamp: None, time, length: 1, records: () });
             }
             assert_eq!(log.is_whole(), is_whole, "from {start}");

@@ -124,7 +124,8 @@ fn placeholder(run: &Stored) -> Option<Entry<()>> {
         return None;
     }
     let (epoch, _) = run.epochs.iter().next().filter(|_| run.epochs.iter().count() == 1)?;
-    let (count, time) = (u32::try_from(run.end.value() - run.start.value()).ok()?, WallSeconds::UNKNOWN);
+    let count = u32::try_from(run.end.value() - run.start.value()).ok()?;
+    let time = WallSeconds::UNKNOWN;
     Some(Entry { first: run.start, epoch, count, stamp: None, time, length: 0, records: () })
 }
 
@@ -143,7 +144,9 @@ mod tests {
         let mut summaries = Summaries::default();
         for sequence in 0..count {
             let stamp = Some(Stamp { producer: ProducerId::new(7), sequence });
-            let (first, epoch, time) = (Offset::new(sequence), LeaderEpoch::new(1), WallSeconds(1));
+            let first = Offset::new(sequence);
+            let epoch = LeaderEpoch::new(1);
+            let time = WallSeconds(1);
             summaries.add(id, &Entry { first, epoch, count: 1, stamp, time, length: 100, records: () });
         }
         summaries

@@ -388,7 +388,8 @@ impl Metadata {
         stays: impl Fn(NodeId) -> bool,
     ) -> impl Iterator<Item = (&str, u32)> {
         self.partitions_of(node).filter_map(move |id| {
-            let (record, topic) = (self.partition(id)?, self.topic(id.topic)?);
+            let record = self.partition(id)?;
+            let topic = self.topic(id.topic)?;
             let complete = || record.in_sync.iter().chain(&record.eligible).copied();
             let is_lost = complete().any(|it| it == node) && !complete().any(|it| it != node && stays(it));
             is_lost.then_some((topic.spec.name.as_str(), id.number))

@@ -235,7 +235,8 @@ impl Partition {
             insert(&mut self.eligible, *node);
         }
         let replicas = &self.replicas;
-        let (in_sync, doubted) = (&self.in_sync, &self.doubted);
+        let in_sync = &self.in_sync;
+        let doubted = &self.doubted;
         self.eligible
             .retain(|node| replicas.contains(node) && !in_sync.contains(node) && !doubted.contains(node));
         self.doubted.retain(|node| replicas.contains(node) && !self.in_sync.contains(node));

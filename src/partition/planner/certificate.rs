@@ -162,7 +162,8 @@ fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
         }
         for (place, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {
             let rack = board.rack_of(*node);
-            let (replicas, allowed) = (board.uses(slots, rack), board.cap_in(row, rack));
+            let replicas = board.uses(slots, rack);
+            let allowed = board.cap_in(row, rack);
             // Report each rack once, at its first node.
             if replicas > allowed && board.uses(&slots[..place], rack) == 0 {
                 let node = board.node_entries[to_usize(*node)].id;
@@ -171,7 +172,8 @@ fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
         }
     }
     for (node, node_entry) in board.node_entries.iter().enumerate() {
-        let (replicas, share) = (board.load[node], levels.ceil[node]);
+        let replicas = board.load[node];
+        let share = levels.ceil[node];
         if replicas > share {
             found.push(Unsatisfied::Balance { node: node_entry.id, replicas, share });
         }

@@ -71,7 +71,8 @@ fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
         Vertices { nodes: board.node_entries.len(), rows: board.rows.len(), racks: board.racks.len() };
     // One unit of each kind of cost outweighs all units of the next kind.
     let slots = i64::try_from(board.slots.len()).expect("bounded") + 1;
-    let (unbalanced, broken) = (4 * slots, 16 * slots * slots);
+    let unbalanced = 4 * slots;
+    let broken = 16 * slots * slots;
     let missing = 16 * broken;
     let mut arcs = Vec::new();
     for (node, node_entry) in board
@@ -97,7 +98,8 @@ fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
     }
     for (number, row) in board.rows.iter().enumerate() {
         let slots = board.slots_of(row);
-        let (at, end) = (vertices.row(number), vertices.end());
+        let at = vertices.row(number);
+        let end = vertices.end();
         arcs.push(Arc { from: at, to: end, cost: missing, effect: None });
         if slots.contains(&NO_NODE) {
             arcs.push(Arc { from: end, to: at, cost: -missing, effect: None });

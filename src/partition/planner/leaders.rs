@@ -97,7 +97,8 @@ fn leader(board: &Board<'_>, row: &super::board::Row) -> Option<u32> {
 
 /// Makes a node the first one in a row. The others keep their order.
 fn lead(board: &mut Board<'_>, row: usize, node: u32) {
-    let (first, end) = (to_usize(board.rows[row].first), to_usize(board.rows[row].end));
+    let first = to_usize(board.rows[row].first);
+    let end = to_usize(board.rows[row].end);
     let slots = &mut board.slots[first..end];
     let place = slots.iter().position(|slot| *slot == node).expect("it has a replica");
     slots[..=place].rotate_right(1);

@@ -91,7 +91,8 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
     };
     let takers: Vec<Vec<Recipient>> =
         board.racks.iter().map(|rack| rack.takers.iter().map(taker).collect()).collect();
-    let (mut total, mut found) = (bounds.total, Vec::new());
+    let mut total = bounds.total;
+    let mut found = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
@@ -214,8 +215,8 @@ struct Share {
 /// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
 fn shares(takers: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
     let mut is_full = vec![false; takers.len()];
-    let (mut left, mut weights) =
-        (u128::from(total), takers.iter().map(|taker| u128::from(taker.weight)).sum());
+    let mut left = u128::from(total);
+    let mut weights = takers.iter().map(|taker| u128::from(taker.weight)).sum();
     loop {
         let over = |taker: &Recipient| left * u128::from(taker.weight) > u128::from(taker.most) * weights;
         let full: Vec<usize> =

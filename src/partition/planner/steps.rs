@@ -394,7 +394,8 @@ mod tests {
         // While it moves, too: node 3 is gone, and node 4 is being given its replica.
         let moving = ids(&[1, 2, 4, 3]);
         let now = |partition: PartitionId| {
-            let (is_reassigning, in_sync) = (true, &moving[..2]);
+            let is_reassigning = true;
+            let in_sync = &moving[..2];
             Some(if partition.number == 1 {
                 Now { adding: &moving[2..3], is_reassigning, in_sync, ..current_state(&moving) }
             } else {
@@ -436,7 +437,8 @@ mod tests {
 
     #[test]
     fn plan_with_a_waiting_change_is_not_finished() {
-        let (replicas, limits) = (ids(&[1, 2]), Limits { per_node: 1, total: 0 });
+        let replicas = ids(&[1, 2]);
+        let limits = Limits { per_node: 1, total: 0 };
         let schedule = next(&[change(0, &[1, 2], &[1, 3])], |_| Some(current_state(&replicas)), limits);
         assert_eq!(schedule, Schedule { waiting: 1, ..Schedule::default() });
         assert!(!schedule.is_finished());

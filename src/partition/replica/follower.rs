@@ -46,7 +46,8 @@ impl Replica {
     }
 
     fn next_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        let (at, last_epoch) = (self.log.end, self.epochs.of_last_record(self.log.end));
+        let at = self.log.end;
+        let last_epoch = self.epochs.of_last_record(self.log.end);
         if last_epoch.is_none() && at > Offset::default() && self.may_have_other_history() {
             // The leader would count the records before `at` as copied, and could not compare them.
             return self.fetch_of_start(leader_epoch);
@@ -66,7 +67,8 @@ impl Replica {
 
     fn fetch_of_start(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let start = if self.may_have_other_history() { Offset::default() } else { self.log.durable_start };
-        let (at, knows) = (Fetch::BEYOND, (Offset::default(), start));
+        let at = Fetch::BEYOND;
+        let knows = (Offset::default(), start);
         Fetch { session: self.session, leader_epoch, at, last_epoch: None, knows }
     }
 

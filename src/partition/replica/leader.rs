@@ -149,7 +149,8 @@ impl Replica {
         }
         let leader = self.role.leader_mut();
         let batch = Batch { first: self.log.end, epoch: leader.epoch, count, stamp, time, records };
-        let (first, end) = (batch.first, batch.end());
+        let first = batch.first;
+        let end = batch.end();
         self.log.end = end;
         if acks != Acks::None {
             let is_leader_enough = acks == Acks::Leader;
@@ -170,7 +171,8 @@ impl Replica {
             Err(_) => Err(ProduceError::NotEnoughReplicasAfterAppend),
             Ok(()) => {
                 let leader = self.role.leader_mut();
-                let (first, end) = (written.first, written.end());
+                let first = written.first;
+                let end = written.end();
                 let place = leader.waiting.partition_point(|waiting| waiting.first <= first);
                 leader.waiting.insert(place, PendingWrite { request, first, end, is_leader_enough, until });
                 return;
@@ -185,7 +187,8 @@ impl Replica {
         if !matches!(self.role, Role::Leader(_)) {
             return Err(ProduceError::NotLeader { leader: record.leader, epoch: record.leader_epoch });
         }
-        let (in_sync, min_in_sync) = (record.in_sync.len(), self.view.min_in_sync);
+        let in_sync = record.in_sync.len();
+        let min_in_sync = self.view.min_in_sync;
         if acks == Acks::All && in_sync < min_in_sync {
             return Err(ProduceError::NotEnoughReplicas { in_sync, min_in_sync });
         }
@@ -438,7 +441,8 @@ impl Replica {
             return;
         }
         let counted = self.others_in_sync().chain(leader.proposed.iter().copied());
-        let (mut start, mut end) = (self.log.durable_start, self.log.durable);
+        let mut start = self.log.durable_start;
+        let mut end = self.log.durable;
         for node in counted.chain(leader.awaited()).filter(|node| *node != self.own) {
             let Some(has) = leader.followers.get(&node) else { return };
             start = start.min(has.start.offset);
@@ -489,7 +493,8 @@ impl Replica {
         }
         for waiting in core::mem::take(&mut leader.waiting) {
             if is_meant(&waiting) {
-                let (request, result) = (waiting.request, result(&waiting));
+                let request = waiting.request;
+                let result = result(&waiting);
                 self.effects.push_back(Effect::Reply { request, result });
             } else {
                 leader.waiting.push_back(waiting);

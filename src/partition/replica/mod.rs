@@ -132,7 +132,8 @@ impl View {
     pub fn of(metadata: &Metadata, id: PartitionId, nodes: &[NodeId]) -> Option<View> {
         let partition = metadata.partition(id)?.clone();
         let spec = &metadata.topic(id.topic)?.spec;
-        let (min_in_sync, retention) = (partition.min_in_sync(spec.min_in_sync), spec.retention);
+        let min_in_sync = partition.min_in_sync(spec.min_in_sync);
+        let retention = spec.retention;
         let session = |node: &NodeId| {
             let record = metadata.node(*node)?;
             Some((

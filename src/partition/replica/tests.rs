@@ -64,18 +64,21 @@ impl World {
         };
         self.run(Command::RegisterNode(registration));
         let record = self.metadata.node(id(node)).unwrap();
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         self.run(Command::UnfenceNode { node: id(node), epoch, seen, applied: seen });
     }
 
     fn fence(&mut self, node: u64) {
         let record = self.metadata.node(id(node)).unwrap();
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         self.run(Command::FenceNode { node: id(node), epoch, seen, reason: FenceReason::Dead });
     }
 
     fn elect(&mut self, node: u64) {
-        let (partition, epoch) = (self.partition, self.view().partition.epoch);
+        let partition = self.partition;
+        let epoch = self.view().partition.epoch;
         self.run(Command::ElectLeader { partition, epoch, election: Election::Designated(id(node)) });
     }
 
@@ -145,8 +148,10 @@ fn members(alteration: &Alteration) -> Vec<u64> {
 }
 
 fn produce(replica: &mut Replica, request: u64, acks: Acks) {
-    let (request, records) = (RequestId::new(request), Bytes::from_static(b"record"));
-    let (until, stamp) = (at(60_000), None);
+    let request = RequestId::new(request);
+    let records = Bytes::from_static(b"record");
+    let until = at(60_000);
+    let stamp = None;
     let time = WallSeconds::default();
     replica.produce(Produce { request, acks, until, count: 1, stamp, time, records });
 }
@@ -528,7 +533,8 @@ fn reelected_leader_keeps_pending_produce_requests() {
     let mut world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
-    let (partition, epoch) = (world.partition, world.view().partition.epoch);
+    let partition = world.partition;
+    let epoch = world.view().partition.epoch;
     let target = vec![id(1), id(2)];
     world.run(Command::StartReassignment { partition, epoch, target });
     leader.observe(at(1), world.view());
@@ -596,7 +602,8 @@ fn stale_view_is_ignored_and_removal_is_reported() {
     let mut world = World::new();
     let mut replica = world.replica(3, &[1]);
     let old = world.view();
-    let (partition, epoch) = (world.partition, world.view().partition.epoch);
+    let partition = world.partition;
+    let epoch = world.view().partition.epoch;
     world.run(Command::StartReassignment { partition, epoch, target: vec![id(1), id(2)] });
     replica.observe(at(1), world.view());
     replica.observe(at(2), old);
@@ -642,7 +649,8 @@ fn before_unclean_election() -> (World, Replica) {
         world.fence(node);
     }
     world.register(2, 2, 1);
-    let (partition, epoch) = (world.partition, world.view().partition.epoch);
+    let partition = world.partition;
+    let epoch = world.view().partition.epoch;
     world.run(Command::ElectLeader { partition, epoch, election: Election::Unclean(id(2)) });
     (world, replica)
 }

@@ -69,7 +69,8 @@ impl Replicas {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
         consumer.is_queued &= !is_its_turn;
-        let (consumer, end) = (*consumer, hosted.replica.high_watermark());
+        let consumer = *consumer;
+        let end = hosted.replica.high_watermark();
         let Consumer { consume: Consume { from, bytes, .. }, wants, reading, read_to, is_queued, .. } =
             consumer;
         let checked = hosted.check(&consumer);
@@ -209,7 +210,8 @@ impl Replicas {
     /// Sends an error to all waiting consumers of a replica that ends.
     pub(super) fn fail_consumers(&mut self, id: PartitionId, hosted: &mut Hosted) {
         let record = &hosted.replica.view().partition;
-        let (leader, epoch) = (record.leader.filter(|leader| *leader != self.own), record.leader_epoch);
+        let leader = record.leader.filter(|leader| *leader != self.own);
+        let epoch = record.leader_epoch;
         for (request, consumer) in core::mem::take(&mut hosted.consumers) {
             self.patience.remove(&(consumer.until, (request, id)));
             self.reply(request, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
@@ -224,7 +226,8 @@ impl Replicas {
     /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
     pub(super) fn search(&self, id: PartitionId, time: WallSeconds) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let (part, start) = (hosted.chunks.search(time), hosted.replica.log().start);
+        let part = hosted.chunks.search(time);
+        let start = hosted.replica.log().start;
         self.offsets_within(id, part.start.max(start)..part.end.max(start))
     }
 
@@ -235,7 +238,8 @@ impl Replicas {
         part: Range<Offset>,
     ) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let (replica, record) = (&hosted.replica, &hosted.replica.view().partition);
+        let replica = &hosted.replica;
+        let record = &hosted.replica.view().partition;
         let high_watermark =
             replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
         let [start, high_watermark] = [part.start, part.end].map(|offset| offset.min(high_watermark));
@@ -253,7 +257,8 @@ impl Hosted {
         if replica.leads().is_none() && !consume.from_anybody {
             return Err(latest.map_or_else(not_leader, |_| PartitionRequestError::NotAvailable));
         }
-        let (start, end) = (replica.log().start, replica.high_watermark());
+        let start = replica.log().start;
+        let end = replica.high_watermark();
         let is_too_early = consume.from < start;
         // A new leader does not know yet whether there is more, and neither does a follower.
         let is_too_late = consume.from > end && latest.is_ok();

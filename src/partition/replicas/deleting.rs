@@ -81,7 +81,8 @@ impl Replicas {
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
     pub(super) fn take_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let (log, mut end) = (hosted.replica.log(), Offset::default());
+        let log = hosted.replica.log();
+        let mut end = Offset::default();
         let mut follows =
             |(_, it): &(_, Written)| it.count > 0 && core::mem::replace(&mut end, it.end()) <= it.first;
         deleted.truncate(

@@ -99,7 +99,8 @@ impl Replicas {
             return self.carry_out(id);
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
-        let (has_records, end) = (!records.is_empty(), hosted.replica.log().end);
+        let has_records = !records.is_empty();
+        let end = hosted.replica.log().end;
         let is_answer = hosted.replica.fetched(&fetched, records);
         // Records that do not continue the log are useless.
         let is_useless = is_refused || (has_records && hosted.replica.log().end == end);

@@ -100,7 +100,8 @@ impl Mailbox {
     }
 
     fn take(&mut self, most: usize) -> Vec<Tagged> {
-        let (mut answers, mut bytes) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
         while bytes < most
             && answers.len() < questions_max()
             && let Some((tag, partition, answer)) = self.ready.pop_front()
@@ -172,7 +173,8 @@ impl Mailboxes {
         });
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        let (mailbox, partition) = (mailbox.id.1, *partition);
+        let mailbox = mailbox.id.1;
+        let partition = *partition;
         let origin = RequestOrigin { session, mailbox, tag, partition, expected: 0, is_urgent, carrier };
         self.questions.insert(id, origin);
         id
@@ -368,11 +370,13 @@ mod tests {
 
     #[test]
     fn surplus_exchanges_wait_only_while_the_disk_reads_for_their_session() {
-        let (mut mailboxes, now) = (Mailboxes::default(), Instant::ORIGIN);
+        let mut mailboxes = Mailboxes::default();
+        let now = Instant::ORIGIN;
         let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
         assert!((1..=3).all(|request| mailboxes.admit(now, None, 1, RequestId::new(request), &exchange)));
         let consume = Consume { from: Offset::default(), bytes: 1000, wait: WAIT_MAX, from_anybody: false };
-        let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number: 0 }, LeaderEpoch::new(1));
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        let epoch = LeaderEpoch::new(1);
         let question =
             Addressed { partition, epoch, question: Question::Plain(PartitionRequest::Consume(consume)) };
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));

@@ -411,7 +411,9 @@ impl Replicas {
 
     /// Handles the rejection of an ISR change that a replica proposed.
     pub fn refused(&mut self, now: Instant, alteration: &Alteration, refusal: &Refusal) {
-        let (id, leader_epoch, epoch) = (alteration.partition, alteration.leader_epoch, alteration.epoch);
+        let id = alteration.partition;
+        let leader_epoch = alteration.leader_epoch;
+        let epoch = alteration.epoch;
         if let Some(hosted) = self.hosted.get_mut(&id) {
             hosted.replica.refused(now, leader_epoch, epoch, refusal);
             self.carry_out(id);
@@ -549,7 +551,8 @@ impl Replicas {
         if replica.leads().is_none() || retention == Retention::default() {
             return;
         }
-        let (retries_within, committed) = (self.settings.retries_within, replica.high_watermark());
+        let retries_within = self.settings.retries_within;
+        let committed = replica.high_watermark();
         let keep = Keep { retention, wall, now, retries_within, committed };
         let Some(start) = chunks.begin(&keep) else { return };
         let before = replica.log().start;

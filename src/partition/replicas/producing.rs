@@ -169,7 +169,8 @@ impl Replicas {
 
     /// Checks that a producer's records can be accepted.
     fn validate_produce(&self, produce: &Produce) -> Result<(), PartitionRequestError> {
-        let (length, limit) = (produce.records.len(), self.settings.batch_bytes_max);
+        let length = produce.records.len();
+        let limit = self.settings.batch_bytes_max;
         if length > limit {
             let in_bytes = |length| to_u64(length);
             return Err(PartitionRequestError::TooLarge { length: in_bytes(length), limit: in_bytes(limit) });

@@ -49,7 +49,8 @@ impl Replicas {
     pub(super) fn begin_read(&mut self, reader: Reader, read: Read) {
         let hosted = Hosted::of(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
-        let (id, reserved) = (self.last_read, read.bytes);
+        let id = self.last_read;
+        let reserved = read.bytes;
         *hosted.reading(reader).expect("the reader waits") = Some(id);
         let asked = match reader {
             Reader::Follower(node) => {
@@ -61,7 +62,8 @@ impl Replicas {
         if let Some(asked) = asked {
             self.mailboxes.reserve(asked, reserved);
         }
-        let (life, truncations) = (hosted.life, hosted.replica.truncations());
+        let life = hosted.life;
+        let truncations = hosted.replica.truncations();
         let Read { partition, from, .. } = read;
         let disk_end = hosted.replica.log().durable;
         self.reads.insert(

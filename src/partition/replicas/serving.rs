@@ -133,7 +133,8 @@ impl Replicas {
 
     /// Sends the available records to waiting followers. Returns the number of bytes of records.
     pub(super) fn answer_followers(&mut self, id: PartitionId, deliveries: &mut Deliveries) -> usize {
-        let (mut sent, mut after) = (0, None);
+        let mut sent = 0;
+        let mut after = None;
         while let Some(node) = self.hosted.get(&id).and_then(|hosted| hosted.next_parked(after)) {
             sent += self.answer_follower(node, id, false, deliveries);
             after = Some(node);
@@ -152,7 +153,8 @@ impl Replicas {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(parked) = hosted.parked.get_mut(&node) else { return 0 };
         parked.is_queued &= !is_its_turn;
-        let (fetch, end) = (parked.fetch, hosted.replica.log().end);
+        let fetch = parked.fetch;
+        let end = hosted.replica.log().end;
         let fetched = hosted.replica.serve_again(node, fetch);
         let Answer::Matches { high_watermark, start } = fetched.answer else {
             hosted.parked.remove(&node);
@@ -216,8 +218,10 @@ impl Replicas {
         fetched: Fetched,
         read: Vec<Batch>,
     ) -> Option<Delivery> {
-        let (hosted, fetch) = (self.hosted.get_mut(&id)?, fetched.fetch);
-        let (mut records, piece) = (hosted.parked.remove(&node)?.gathered, self.windows.piece(node));
+        let hosted = self.hosted.get_mut(&id)?;
+        let fetch = fetched.fetch;
+        let mut records = hosted.parked.remove(&node)?.gathered;
+        let piece = self.windows.piece(node);
         let piece = piece.min(self.settings.answer_bytes);
         let fits = records.is_empty() || length(&records) + length(&read) <= piece;
         records.extend(read.into_iter().filter(|_| fits));

@@ -160,7 +160,9 @@ mod tests {
     use crate::base::time::WallSeconds;
 
     fn batch(first: u64, count: u32) -> Batch {
-        let (first, epoch, records) = (Offset::new(first), LeaderEpoch::new(1), Bytes::from_static(&[0; 10]));
+        let first = Offset::new(first);
+        let epoch = LeaderEpoch::new(1);
+        let records = Bytes::from_static(&[0; 10]);
         Batch { first, epoch, count, stamp: None, time: WallSeconds::default(), records }
     }
 

@@ -121,6 +121,8 @@ impl Tombstones {
 }
 
 fn tombstone(first: Offset, count: u32, stamp: Option<Stamp>) -> What {
-    let (epoch, time, records) = (LeaderEpoch::default(), WallSeconds::UNKNOWN, records::encode(&[]));
+    let epoch = LeaderEpoch::default();
+    let time = WallSeconds::UNKNOWN;
+    let records = records::encode(&[]);
     What::Append(Batch { first, epoch, count, stamp, time, records })
 }

@@ -319,7 +319,8 @@ impl HashRing {
         let mut moved: Vec<Moved> = Vec::new();
         let mut before = *last;
         for end in &ends {
-            let (from, to) = (old.owner_at(*end), self.owner_at(*end));
+            let from = old.owner_at(*end);
+            let to = self.owner_at(*end);
             let first = before.wrapping_add(1);
             before = *end;
             if from == to {

@@ -51,7 +51,8 @@ fn invalid_operation_is_rejected_and_leaves_ring_unchanged() {
 
 #[test]
 fn ring_is_independent_of_insertion_order() {
-    let (forth, mut back) = (ring(&["a", "b", "c", "d"]), HashRing::new(128));
+    let forth = ring(&["a", "b", "c", "d"]);
+    let mut back = HashRing::new(128);
     for id in ["d", "b", "x", "a", "c"] {
         back.add_node(id).unwrap();
     }

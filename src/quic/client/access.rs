@@ -66,8 +66,8 @@ impl Client {
         for address in
             self.members_of_any_node().await?.members.into_iter().filter_map(|member| member.address)
         {
-            let (client, request) =
-                (self.with_timeout(MEMBER_TIMEOUT), NodeRequest::Access(AccessQuery::HasSeen(subject)));
+            let client = self.with_timeout(MEMBER_TIMEOUT);
+            let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
             asked.spawn(async move { client.request(&address, request.into()).await });
         }
         let mut result = Ok(false);

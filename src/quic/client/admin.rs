@@ -130,7 +130,8 @@ impl Client {
         request: impl Fn() -> Request + Sync,
         is_done: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
-        let (client, deadline) = (self.begin_operation().await?, Instant::now() + self.patience());
+        let client = self.begin_operation().await?;
+        let deadline = Instant::now() + self.patience();
         loop {
             let before = client.members().await?;
             if is_done(&before) {

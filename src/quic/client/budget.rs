@@ -53,7 +53,8 @@ impl Budget {
     pub(super) fn share(&self, partitions: u32) -> MemoryShare {
         let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES[0], READ_BYTES[1]);
         let (held, is_overdrawn, turn, has_shrunk) = Default::default();
-        let (budget, recent) = (self.clone(), AtomicUsize::new(to_usize(READ_BYTES[1])));
+        let budget = self.clone();
+        let recent = AtomicUsize::new(to_usize(READ_BYTES[1]));
         MemoryShare(Arc::new(Share { budget, read_bytes, held, is_overdrawn, recent, turn, has_shrunk }))
     }
 }
@@ -91,7 +92,8 @@ impl MemoryShare {
 
     /// Reserves room for reading ahead, if there is any that no other read waits for.
     pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
-        let (_turn, mut reservation) = (self.0.turn.try_lock().ok()?, self.nothing());
+        let _turn = self.0.turn.try_lock().ok()?;
+        let mut reservation = self.nothing();
         reservation.resize_within(bytes, 1, false).then_some(reservation)
     }
 }
@@ -109,7 +111,8 @@ impl Reservation {
 
     /// Changes its size, unless the share would grow beyond `factor` times the rest of the budget.
     fn resize_within(&mut self, bytes: usize, factor: usize, may_overdraw: bool) -> bool {
-        let (share, mut used) = (&self.share, lock(&self.share.budget.0));
+        let share = &self.share;
+        let mut used = lock(&self.share.budget.0);
         let [all, held] = [*used, share.held.load(Relaxed)].map(|sum| sum - self.bytes + bytes);
         let fits = bytes <= self.bytes || held <= factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(all);
         if !fits && !self.overdraws {
@@ -156,7 +159,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_readers_leave_room_and_each_gets_one_read() {
-        let (budget, mut held) = (Budget::default(), Vec::new());
+        let budget = Budget::default();
+        let mut held = Vec::new();
         for _ in 0..7 {
             held.push(fill(&budget.share(1)).await);
         }
@@ -169,7 +173,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_read_is_admitted_although_small_ones_keep_arriving() {
         let budget = Budget::default();
-        let (share, mut paused) = (budget.share(2), budget.share(1).reserve(1).await);
+        let share = budget.share(2);
+        let mut paused = budget.share(1).reserve(1).await;
         assert!(paused.resize(BYTES - MIB));
         let mut trickling = share.reserve(0).await;
         assert!(trickling.resize(100));

@@ -143,7 +143,8 @@ impl Connections {
         traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
-        let (began, generation) = (Instant::now(), self.generation.get());
+        let began = Instant::now();
+        let generation = self.generation.get();
         let unconnected = |_| Failure::NotSent(self.why_unconnected(address));
         let failure = timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.failure();
         if let Some((dials_at, refusal)) = failure.and_then(|it| it.refusal(generation, began)) {
@@ -165,7 +166,8 @@ impl Connections {
 
     /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
     pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
-        let (now, generation) = (Instant::now(), self.generation.get());
+        let now = Instant::now();
+        let generation = self.generation.get();
         let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
             let failure = slot.try_lock().map_or_else(|_| self.last_failure(address), |slot| slot.failure());
             let (dials_at, error) = failure?.refusal(generation, now)?;
@@ -247,7 +249,8 @@ impl Connections {
             cluster: self.cluster.clone(),
             expectations: lock(&self.expectations).clone(),
         };
-        let (failures, address) = (Arc::clone(&self.failures), address.clone());
+        let failures = Arc::clone(&self.failures);
+        let address = address.clone();
         let publish = move |node_connection: &NodeConnection| match node_connection.failure() {
             Some(failure) => lock(&failures).insert(address.clone(), failure),
             None => lock(&failures).remove(&address),

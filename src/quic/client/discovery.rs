@@ -30,7 +30,8 @@ impl Client {
         {
             return;
         }
-        let (shared, address) = (Arc::clone(&self.shared), address.clone());
+        let shared = Arc::clone(&self.shared);
+        let address = address.clone();
         spawn(async move {
             let deadline = Instant::now() + INTERVAL;
             let reply = shared.ask(&address, Request::Members, deadline, deadline, Traffic::Requests).await;

@@ -94,14 +94,17 @@ impl Exchanges {
         is_alone: bool,
     ) -> Ticket {
         let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
-        let (link, (caller, outcome)) = (self.link(direction, address), oneshot::channel());
+        let link = self.link(direction, address);
+        let (caller, outcome) = oneshot::channel();
         let way = if is_alone {
             let Addressed { partition, epoch, mut question } = addressed;
             if let Some(payload) = payload {
                 payload.fill(&mut question);
             }
             let request = Request::Ask { partition, epoch: Some(epoch), ask: question.plain() };
-            let (client, address, link) = (self.client.clone(), address.clone(), Arc::clone(&link));
+            let client = self.client.clone();
+            let address = address.clone();
+            let link = Arc::clone(&link);
             let task = self.runtime.spawn(async move {
                 let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
                 lock(&link.state).deliver(caller, (None, outcome));
@@ -144,9 +147,11 @@ impl Link {
     }
 
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
-        let (mut calls, mut dial) = (JoinSet::new(), None::<Compiled<'_, Result<(), Failure>>>);
+        let mut calls = JoinSet::new();
+        let mut dial = None::<Compiled<'_, Result<(), Failure>>>;
         loop {
-            let (wake_at, mut is_dialed) = (lock(&self.state).channel.deadline(client.now()), false);
+            let wake_at = lock(&self.state).channel.deadline(client.now());
+            let mut is_dialed = false;
             tokio::select! {
                 biased;
                 Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
@@ -167,7 +172,8 @@ impl Link {
                 let Some((number, request)) = lock(&self.state).channel.next_exchange(client.now()) else {
                     break;
                 };
-                let (own, address) = (client.clone(), address.clone());
+                let own = client.clone();
+                let address = address.clone();
                 let mut call = Box::pin(async move {
                     (number, own.attempt(&address, request, Instant::now() + SILENCE_MAX).await)
                 });

@@ -58,7 +58,8 @@ impl GroupPositions {
 
     /// Lists the groups that a grant matches.
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
-        let (prefix, mut groups) = (client.namespace.name(""), Vec::new());
+        let prefix = client.namespace.name("");
+        let mut groups = Vec::new();
         let mut range = Range::prefix(system::groups("position", grant));
         loop {
             let page = client.bare().scan(Scan::of(range.clone())).await?;

@@ -202,7 +202,9 @@ impl Client {
         // This read comes last, so that no answer is newer than the ISRs.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = listed.leader.filter(|_| metadata.is_some());
-        let (mut members, mut pending_joins, mut ready) = (Vec::new(), Vec::new(), Ready::new());
+        let mut members = Vec::new();
+        let mut pending_joins = Vec::new();
+        let mut ready = Ready::new();
         let mut is_list_current = false;
         let mut answer_times = Vec::new();
         for (member, view) in answers {
@@ -396,13 +398,15 @@ fn stop_obstacle(
         |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
     let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
-    let (most, needed) = (reach(&others(&voters), ready).max().unwrap_or(0), voters.len() / 2 + 1);
+    let most = reach(&others(&voters), ready).max().unwrap_or(0);
+    let needed = voters.len() / 2 + 1;
     // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
     if most < needed {
         return Some(StopObstacle::Quorum { ready: most, needed });
     }
     let mut endangered = metadata.partitions_of(node).filter_map(|id| {
-        let (record, topic) = (metadata.partition(id)?, &metadata.topic(id.topic)?.spec);
+        let record = metadata.partition(id)?;
+        let topic = &metadata.topic(id.topic)?.spec;
         let least = reach(&others(&record.in_sync), ready).min().unwrap_or(0);
         (least < record.min_in_sync(topic.min_in_sync)).then_some((&topic.name, id.number))
     });

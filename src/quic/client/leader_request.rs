@@ -56,8 +56,8 @@ impl Target {
         self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let partition = topic.partitions.get(to_usize(self.number))?;
-            let (in_sync, min_in_sync) =
-                (partition.in_sync.len(), partition.min_in_sync(topic.spec.min_in_sync));
+            let in_sync = partition.in_sync.len();
+            let min_in_sync = partition.min_in_sync(topic.spec.min_in_sync);
             (in_sync < min_in_sync)
                 .then_some(PartitionRequestError::NotEnoughReplicas { in_sync, min_in_sync })
         })
@@ -169,8 +169,10 @@ impl LeaderRequest {
         until: time::Instant,
         repeats_for: Duration,
     ) -> LeaderRequest {
-        let (call, now) = (PartitionCall::new(&question.plain(), until, repeats_for), Instant::now());
-        let (state, checks_at) = (State::Pausing(now, Situation::default()), now);
+        let call = PartitionCall::new(&question.plain(), until, repeats_for);
+        let now = Instant::now();
+        let state = State::Pausing(now, Situation::default());
+        let checks_at = now;
         let (payload, route, pause, is_refused) = Default::default();
         LeaderRequest {
             question,

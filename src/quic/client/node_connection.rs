@@ -159,7 +159,8 @@ impl Dialer {
 
     /// Makes new requests use a connection. The previous one closes when its requests have been answered.
     fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
-        let (connection, generation) = (stream.connection().clone(), stream.generation());
+        let connection = stream.connection().clone();
+        let generation = stream.generation();
         let weak = Arc::downgrade(OwnedMutexGuard::mutex(slot));
         stream.spawn(async move {
             rotation::outdated(&self.endpoint, generation, &connection).await;

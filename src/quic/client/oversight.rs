@@ -115,7 +115,9 @@ impl Client {
     }
 
     async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
-        let (mut sessions, mut next, mut last) = (Vec::new(), Some(LogIndex::default()), None);
+        let mut sessions = Vec::new();
+        let mut next = Some(LogIndex::default());
+        let mut last = None;
         while let Some(from) = next {
             let (applied, answer) = self.ask_about_access(AccessQuery::Sessions(selector, from)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
@@ -138,7 +140,8 @@ impl Client {
 
     /// Adds the ephemeral keys to sessions.
     async fn read_held(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
-        let (mut from, mut holders) = ((LogIndex::default(), Bytes::new()), Holders::new());
+        let mut from = (LogIndex::default(), Bytes::new());
+        let mut holders = Holders::new();
         while let (Some(first), Some(last)) = (sessions.first(), sessions.last()) {
             let (first, key) = from.max((first.id, Bytes::new()));
             let page: Vec<(LogIndex, Bytes)> =

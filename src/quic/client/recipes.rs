@@ -223,7 +223,8 @@ impl Drop for QueueKeyGuard {
         if self.is_released {
             return;
         }
-        let (lease, place) = (self.lease.clone(), self.place.clone());
+        let lease = self.lease.clone();
+        let place = self.place.clone();
         // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
         self.lease.session().client().spawn_release(self.lease.runtime(), async move {
             lease.session().release(Held::Place(Box::new(place))).await;
@@ -320,7 +321,8 @@ impl Lease {
         rule: Rule,
         value: Option<Bytes>,
     ) -> Result<LockGuard, ClientError> {
-        let (session, number) = (self.session(), self.next_place());
+        let session = self.session();
+        let number = self.next_place();
         session.client().refuse_from(Stage::Draining).await?;
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
@@ -382,7 +384,8 @@ impl Client {
     /// Fails like [`Client::range`].
     #[doc(alias = "lock_holders")]
     pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
-        let (mut places, mut all_shared) = (Vec::new(), true);
+        let mut places = Vec::new();
+        let mut all_shared = true;
         for (key, entry) in self.in_order(Queue::Lock, lock).await? {
             let is_shared = shares(&key, &entry);
             all_shared &= is_shared;

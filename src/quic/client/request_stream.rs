@@ -83,7 +83,8 @@ impl RequestStream {
         mut node: Trusted,
         generation: u64,
     ) -> Result<RequestStream, DialError> {
-        let (turns, is_unused) = (WriterQueue::default(), Signal::new(false).set_on_drop(true));
+        let turns = WriterQueue::default();
+        let is_unused = Signal::new(false).set_on_drop(true);
         let path = Path { connection: connection.clone(), turns, generation, is_unused };
         let stream = RequestStream::open_on(Arc::new(path), 0).await?;
         stream.spawn(async move { node.lost().await.close(&connection) });
@@ -92,7 +93,8 @@ impl RequestStream {
 
     /// Runs a task until the connection is closed or has no streams.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (connection, is_unused) = (self.connection().clone(), self.0.path.is_unused.signal.clone());
+        let connection = self.connection().clone();
+        let is_unused = self.0.path.is_unused.signal.clone();
         spawn(async move {
             tokio::select! {
                 biased;
@@ -172,7 +174,8 @@ impl RequestStream {
             return Err(self.unsent());
         }
         pending.last_id += 1;
-        let (id, is_first) = (pending.last_id, pending.frames.is_empty());
+        let id = pending.last_id;
+        let is_first = pending.frames.is_empty();
         // A node closes the connection on a longer request, and all other requests on it would be lost.
         if let Err(error) =
             (Frame::Request { id, request }).encode_into(&mut pending.frames, REQUEST_BYTES_MAX)
@@ -252,7 +255,8 @@ impl Shared {
     }
 
     async fn write_frames(self: Arc<Shared>, mut stream: FrameWriter) {
-        let (mut batch, mut is_closed) = (Vec::new(), false);
+        let mut batch = Vec::new();
+        let mut is_closed = false;
         while !is_closed {
             self.has_frames.notified().await;
             {
@@ -302,7 +306,8 @@ mod tests {
 
     #[test]
     fn new_caller_does_not_overtake_those_that_wait_for_room() {
-        let (shared, mut context) = (Shared::default(), Context::from_waker(Waker::noop()));
+        let shared = Shared::default();
+        let mut context = Context::from_waker(Waker::noop());
         lock(&shared.pending).frames.resize(QUEUED_BYTES_MAX, 0);
         let mut callers = [(); 3].map(|()| Box::pin(shared.room()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));

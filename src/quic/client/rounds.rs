@@ -50,7 +50,8 @@ impl Rounds {
             Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
             before => before.map(|before| before.over.signal.clone()),
         };
-        let (over, leaves_by) = (Signal::new(false).set_on_drop(true), Instant::now() + WAIT_MAX);
+        let over = Signal::new(false).set_on_drop(true);
+        let leaves_by = Instant::now() + WAIT_MAX;
         let round = Arc::new(Round { over, before, leaves_by, has_left: AtomicBool::new(false) });
         *last = Arc::downgrade(&round);
         round
@@ -63,7 +64,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn batches_are_sent_together_and_a_stalled_batch_delays_them_once() {
-        let (rounds, began) = (Rounds::default(), Instant::now());
+        let rounds = Rounds::default();
+        let began = Instant::now();
         let _stuck = rounds.wait().await;
         assert_eq!(began.elapsed(), Duration::ZERO);
         let (first, second) = tokio::join!(rounds.wait(), rounds.wait());

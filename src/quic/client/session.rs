@@ -207,7 +207,8 @@ impl ClientSession {
     async fn propose_any(&self, command: Bytes) -> Result<Committed, ClientError> {
         let _write =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
-        let (mut is_again, mut until) = (false, None);
+        let mut is_again = false;
+        let mut until = None;
         loop {
             let number = self.begin(is_again).await?;
             let until = *until.get_or_insert_with(|| self.client.now() + self.client.patience());
@@ -353,7 +354,8 @@ impl Client {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
-                let (client, numbers) = (self.clone(), Arc::new(Mutex::new(numbers)));
+                let client = self.clone();
+                let numbers = Arc::new(Mutex::new(numbers));
                 let (turn, freed) = Default::default();
                 Ok(ClientSession { ending: None, client, id, numbers, turn, freed, is_releasing: false })
             }

@@ -139,7 +139,8 @@ pub(crate) struct WeakClient(Weak<Shared>);
 
 impl WeakClient {
     pub(crate) fn upgrade(&self) -> Option<Client> {
-        let (namespace, patience) = (Namespace::default(), super::DEFAULT_TIMEOUT);
+        let namespace = Namespace::default();
+        let patience = super::DEFAULT_TIMEOUT;
         self.0.upgrade().map(|shared| Client { shared, namespace, patience, operation: None })
     }
 }

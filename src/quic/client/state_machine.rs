@@ -77,7 +77,8 @@ impl Client {
     pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
         let outdated =
             || ClientError::NotUpgraded(format!("{address} does not support snapshot requests; upgrade it"));
-        let (mut request, mut wanted) = (NodeRequest::Snapshot, None);
+        let mut request = NodeRequest::Snapshot;
+        let mut wanted = None;
         loop {
             let reply = self.request(address, request.into()).await?;
             let unreadable = Health::of_reply(&reply).and_then(|health| health.unreadable_state);

@@ -124,7 +124,8 @@ impl Client {
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let answer = self.enroll(EnrollmentRequest::Uncertified).await?;
         let EnrollmentResponse::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
-        let (first, credentials) = (waiting.first().map(|(node, _)| *node), self.credentials());
+        let first = waiting.first().map(|(node, _)| *node);
+        let credentials = self.credentials();
         waiting.retain(|(_, open)| authority.root_for(open.authority, &credentials).is_some());
         if let (Some(node), true) = (first, waiting.is_empty()) {
             return Err(TokenError::OtherAuthority(node));
@@ -203,7 +204,8 @@ impl Client {
     /// Generates a token that pins the CA of this client's certificate.
     fn draw_token(&self) -> Result<JoinToken, TokenError> {
         let failed = |reason: &str| CredentialsError::Tls(reason.to_owned());
-        let (credentials, mut secret) = (self.credentials(), Secret::default());
+        let credentials = self.credentials();
+        let mut secret = Secret::default();
         let authority = match &self.shared.wire {
             Wire::Quic(connections) => {
                 let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
@@ -228,7 +230,8 @@ impl Client {
     ) -> Result<EnrollmentResponse, TokenError> {
         let is_change = matches!(order, EnrollmentRequest::Change(_));
         let client = if is_change { self.begin_operation().await? } else { self.clone() };
-        let (request, until) = (Request::from(NodeRequest::Enroll(order)), Instant::now() + self.patience());
+        let request = Request::from(NodeRequest::Enroll(order));
+        let until = Instant::now() + self.patience();
         while Instant::now() < until {
             let reply = client.carry_out(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };

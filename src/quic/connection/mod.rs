@@ -182,7 +182,8 @@ fn chain_of(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, Ide
 pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
     let identity = Identity::of(&chain_of(connection)?[0])?;
     if identity.cluster != *cluster {
-        let (ours, theirs) = (cluster.to_string(), identity.to_string());
+        let ours = cluster.to_string();
+        let theirs = identity.to_string();
         return Err(CloseReason::OtherCluster { ours, theirs });
     }
     Ok(identity)
@@ -209,7 +210,10 @@ pub(super) struct FrameReader {
 
 impl FrameReader {
     pub(super) fn new(stream: RecvStream, patience: Duration, longest: usize) -> FrameReader {
-        let (buffer, due, reservation, last) = (BytesMut::new(), None, None, 0);
+        let buffer = BytesMut::new();
+        let due = None;
+        let reservation = None;
+        let last = 0;
         FrameReader { stream, buffer, longest, patience, due, reservation, last, continued: None }
     }
 

@@ -116,7 +116,9 @@ impl Names {
         let lookup = Signal::new(None);
         let mut ends = lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
         known.lookup = Some(lookup.clone());
-        let (names, name, answer) = (Arc::clone(self), name.clone(), self.resolver.resolve(name));
+        let names = Arc::clone(self);
+        let answer = self.resolver.resolve(name);
+        let name = name.clone();
         let earlier = known.addresses.clone();
         drop(looked_up);
         spawn(async move {
@@ -157,7 +159,8 @@ mod tests {
 
     impl Resolver for OneIsDown {
         fn resolve(&self, _name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-            let (number, until) = (self.lookups.fetch_add(1, Ordering::Relaxed), self.until);
+            let number = self.lookups.fetch_add(1, Ordering::Relaxed);
+            let until = self.until;
             Box::pin(async move {
                 if Instant::now() < until {
                     sleep(Duration::from_secs(5)).await;
@@ -180,7 +183,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dns_lookup_continues_after_its_dial_times_out() {
-        let (names, name) = (names(60), "node1:9093".parse().unwrap());
+        let names = names(60);
+        let name = "node1:9093".parse().unwrap();
         for _ in 0..2 {
             assert!(timeout(Duration::from_secs(2), names.resolve(&name)).await.is_err());
         }
@@ -191,7 +195,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cached_addresses_are_used_while_dns_is_slow() {
-        let (names, name) = (names(12), "node1:9093".parse().unwrap());
+        let names = names(12);
+        let name = "node1:9093".parse().unwrap();
         names.resolve(&name).await.unwrap();
         let began = Instant::now();
         let found = names.resolve(&name).await.unwrap();
@@ -217,7 +222,8 @@ mod tests {
             }
         }
         let resolver = Arc::new(Scripted(Mutex::new(Err(TimedOut))));
-        let (names, name) = (Arc::new(Names::new(resolver.clone())), "node1:9093".parse().unwrap());
+        let names = Arc::new(Names::new(resolver.clone()));
+        let name = "node1:9093".parse().unwrap();
         let found = || Ok(vec![SocketAddr::from(([10, 0, 0, 1], 9093))]);
         for (answer, expected) in [
             (Err(TimedOut), Err(TimedOut)),

@@ -170,7 +170,8 @@ impl Reservation {
         }
         let mut waiting = {
             let (wake, woken) = oneshot::channel();
-            let (holder, amount) = (self.holder, more);
+            let holder = self.holder;
+            let amount = more;
             let mut usage = lock(&self.quota.usage);
             usage.last_waiter += 1;
             let number = usage.last_waiter;
@@ -252,7 +253,9 @@ mod tests {
     #[test]
     fn no_holder_gets_more_than_is_left_for_others() {
         let quota = Quota::new(16, Gauge::noop());
-        let (first, second, third) = (take_all(&quota, 1), take_all(&quota, 2), take_all(&quota, 3));
+        let first = take_all(&quota, 1);
+        let second = take_all(&quota, 2);
+        let third = take_all(&quota, 3);
         assert_eq!([first.len(), second.len(), third.len()], [8, 4, 2]);
         assert_eq!(take_all(&quota, 1).len(), 0);
         drop((second, third));
@@ -340,7 +343,8 @@ mod tests {
         let quota = Quota::new(10, Gauge::noop());
         let mut held = quota.reservation_for(holder(1));
         assert!(held.try_grow(5));
-        let (mut much, mut little) = (quota.reservation_for(holder(1)), quota.reservation_for(holder(1)));
+        let mut much = quota.reservation_for(holder(1));
+        let mut little = quota.reservation_for(holder(1));
         let mut waits_for_much = Box::pin(much.grow_to(5));
         let mut waits_for_little = Box::pin(little.grow_to(2));
         assert!(!is_done(&mut waits_for_much).await && !is_done(&mut waits_for_little).await);
@@ -380,8 +384,8 @@ mod tests {
     fn merge_releases_a_reservation_of_another_quota_or_holder() {
         let [own, other] = [10; 2].map(|size| Quota::new(size, Gauge::noop()));
         for (quota, last, kept) in [(&own, 1, 3), (&own, 2, 0), (&other, 1, 0)] {
-            let (mut merged, mut part) =
-                (own.reservation_for(holder(1)), quota.reservation_for(holder(last)));
+            let mut merged = own.reservation_for(holder(1));
+            let mut part = quota.reservation_for(holder(last));
             assert!(part.try_grow(3));
             merged.merge(part);
             assert_eq!((merged.amount, lock(&quota.usage).all), (kept, kept));

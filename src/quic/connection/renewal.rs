@@ -129,16 +129,20 @@ impl CertificateReloader {
     /// then stay in use.
     #[doc(alias = "reload")]
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
-        let (mut own, mut included) = (lock(&self.endpoints), self.included.get().map(|it| lock(it)));
+        let mut own = lock(&self.endpoints);
+        let mut included = self.included.get().map(|it| lock(it));
         let mut endpoints: Vec<_> =
             own.iter_mut().chain(included.iter_mut().flat_map(|it| it.iter_mut())).collect();
         for endpoint in &endpoints {
-            let (found, expected) = (credentials.identity(), endpoint.identity().clone());
+            let found = credentials.identity();
+            let expected = endpoint.identity().clone();
             if *found != expected {
-                let (found, expected) = (Box::new(found.clone()), Box::new(expected));
+                let found = Box::new(found.clone());
+                let expected = Box::new(expected);
                 return Err(RenewalError::OtherIdentity { found, expected });
             }
-            let (found, expected) = (credentials.sender().principal, endpoint.principal());
+            let found = credentials.sender().principal;
+            let expected = endpoint.principal();
             if found != expected {
                 return Err(RenewalError::OtherName { found: found.into(), expected: expected.into() });
             }

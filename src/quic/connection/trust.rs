@@ -122,7 +122,8 @@ impl Trusted {
         // The node decides about the name of a node, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
         current.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;
-        let (authorities, revision) = (Arc::clone(&current.authorities), current.revision);
+        let authorities = Arc::clone(&current.authorities);
+        let revision = current.revision;
         drop(current);
         let now = self.trust.wall.current_time().ok_or("the system has no time")?;
         if revision != self.revision || now.as_secs() > self.until {

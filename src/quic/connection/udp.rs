@@ -141,8 +141,10 @@ mod tests {
 
     #[tokio::test]
     async fn burst_of_any_length_is_received_completely() {
-        let (udp, sender) = (Udp::new(bind()).unwrap(), bind());
-        let (mut memory, mut meta) = ([[0; 8]; 4], [RecvMeta::default(); 4]);
+        let udp = Udp::new(bind()).unwrap();
+        let sender = bind();
+        let mut memory = [[0; 8]; 4];
+        let mut meta = [RecvMeta::default(); 4];
         let mut buffers = memory.each_mut().map(|buffer| IoSliceMut::new(buffer));
         for burst in 1..=9 {
             for _ in 0..burst {

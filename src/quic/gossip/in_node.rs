@@ -70,7 +70,8 @@ impl NodeGossip {
     /// Closes the endpoint. Waits until the peers are notified and the port is free again.
     pub(in crate::quic) async fn close(self) {
         self.close_connections();
-        let (endpoint, socket) = (self.gossip.endpoint(), self.socket.clone());
+        let endpoint = self.gossip.endpoint();
+        let socket = self.socket.clone();
         drop(self);
         closing::release(endpoint, socket).await;
     }

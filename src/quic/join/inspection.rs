@@ -104,7 +104,8 @@ async fn member_at(
             is_alias && other.port() == address.port()
         };
         if let Some(other) = member.address.clone().filter(may_match) {
-            let (client, node) = (client.clone(), member.node);
+            let client = client.clone();
+            let node = member.node;
             lookups.spawn(async move { (node, client.resolve(&other).await.unwrap_or_default()) });
         }
     }

@@ -106,7 +106,8 @@ impl JoinConfig {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let mut applicant = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         applicant.inspects = true;
-        let (attempts, mut nonce) = (AtomicU64::new(0), [0; 16]);
+        let attempts = AtomicU64::new(0);
+        let mut nonce = [0; 16];
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
             let listener = self.verifies_address.then(|| Listener::open(bind));
@@ -136,7 +137,8 @@ impl JoinConfig {
     /// Fails like [`enroll`](Self::enroll).
     #[doc(hidden)]
     pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
-        let (newcomer, proof) = (self.newcomer(key), Some(self.proof(&self.newcomer(key))));
+        let newcomer = self.newcomer(key);
+        let proof = Some(self.proof(&self.newcomer(key)));
         self.retry(|| async {
             admit(newcomer.clone(), proof.clone(), member, SharedSettings::default()).await.into()
         })
@@ -153,8 +155,9 @@ impl JoinConfig {
     where
         F: Future<Output = Result<T, JoinError>>,
     {
-        let (mut obstacle, mut since, mut is_reported) =
-            ("no member answers".to_owned(), Instant::now(), false);
+        let mut obstacle = "no member answers".to_owned();
+        let mut since = Instant::now();
+        let mut is_reported = false;
         let until = since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
         loop {
             let error = match timeout_at(until, attempt()).await {
@@ -201,7 +204,8 @@ impl JoinConfig {
         applicant: &JoinEndpoint,
         attempts: &AtomicU64,
     ) -> Result<Connection, JoinError> {
-        let (mut addresses, mut errors) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut errors = Vec::new();
         for name in &self.members {
             match environment.resolver.resolve(name).await {
                 Ok(found) => addresses.extend(found),
@@ -212,7 +216,8 @@ impl JoinConfig {
         addresses.sort_by_cached_key(|_| order.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
-            let (applicant, attempt) = (applicant.clone(), attempts.fetch_add(1, Ordering::Relaxed) + 1);
+            let applicant = applicant.clone();
+            let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
             dials.spawn(async move { (address, applicant.connect(address, attempt).await) });
         }
         let mut stranger = None;
@@ -285,7 +290,8 @@ mod tests {
 
     #[tokio::test]
     async fn join_request_replayed_on_another_connection_is_rejected() {
-        let (folder, address) = (tempfile::tempdir().unwrap(), "127.0.0.1:17350");
+        let folder = tempfile::tempdir().unwrap();
+        let address = "127.0.0.1:17350";
         let founder = NodeFolder::open(folder.path()).unwrap();
         let token = founder
             .found(&"prod".parse().unwrap(), &address.parse().unwrap(), &NodeOptions::default())

@@ -40,7 +40,8 @@ pub(in crate::quic) fn open(
     }
     let (newcomers, mut queue) = mpsc::channel(NEWCOMERS_MAX);
     (newcomers, async move {
-        let (mut served, audit) = (JoinSet::new(), Arc::default());
+        let mut served = JoinSet::new();
+        let audit = Arc::default();
         while let Some((connection, had_token)) = queue.recv().await {
             served.spawn(timeout(
                 TIMEOUT,

@@ -40,7 +40,8 @@ impl NodeBuilder {
     /// Creates a builder with the default connection limits and no flight recorder.
     #[must_use]
     pub fn new(config: Config, bind: SocketAddr, data_dir: PathBuf, credentials: Credentials) -> NodeBuilder {
-        let (limits, recorder) = (ConnectionLimits::default(), None);
+        let limits = ConnectionLimits::default();
+        let recorder = None;
         NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
     }
 

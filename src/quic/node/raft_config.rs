@@ -227,7 +227,8 @@ fn plan(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     };
     let peers = config.peers.iter().map(|peer| address(config, *peer)).collect::<Result<_, _>>()?;
     let address = address(config, config.node_id)?;
-    let (votes, partitioning) = (config.votes, config.partitioning.clone());
+    let votes = config.votes;
+    let partitioning = config.partitioning.clone();
     let address_cache_time = Limits::cache_time_of(&address);
     let limits = Limits { lease_reads: config.lease_reads, address_cache_time, ..Limits::default() };
     let node = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };

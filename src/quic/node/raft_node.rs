@@ -102,7 +102,8 @@ pub struct RaftNode {
 impl RaftNode {
     /// Returns the control of this node, which does not keep it running.
     pub(crate) fn control(&self) -> NodeControl {
-        let (clients, ending) = (Arc::clone(&self.clients), Arc::clone(&self.ending));
+        let clients = Arc::clone(&self.clients);
+        let ending = Arc::clone(&self.ending);
         NodeControl { clients, handle: self.handle.clone(), ending, owner: Arc::downgrade(&self.owner) }
     }
 

@@ -231,7 +231,8 @@ impl RaftNode {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
         let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
-        let (ip, open_socket) = (settings.bind.ip(), Arc::clone(&settings.open_socket));
+        let ip = settings.bind.ip();
+        let open_socket = Arc::clone(&settings.open_socket);
         let environment = open_socket(SocketAddr::new(ip, 0))
             .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, config.clone())?;

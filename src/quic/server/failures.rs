@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn failures_per_address_are_rate_limited() {
-        let (mut failures, now) = (Failures::default(), Instant::now());
+        let mut failures = Failures::default();
+        let now = Instant::now();
         for _ in 0..FAILURES_MAX {
             assert!(!failures.are_too_many(address(1), now));
             failures.add(address(1), now);
@@ -76,7 +77,8 @@ mod tests {
 
     #[test]
     fn number_of_tracked_addresses_is_bounded() {
-        let (mut failures, now) = (Failures::default(), Instant::now());
+        let mut failures = Failures::default();
+        let now = Instant::now();
         for _ in 0..FAILURES_MAX {
             failures.add(address(0), now);
         }
@@ -89,7 +91,8 @@ mod tests {
 
     #[test]
     fn tracked_address_evicts_no_other_one() {
-        let (mut failures, now) = (Failures::default(), Instant::now());
+        let mut failures = Failures::default();
+        let now = Instant::now();
         for number in (0..).take(ADDRESSES_MAX).chain([1]) {
             failures.add(address(number), now);
         }

@@ -81,8 +81,11 @@ mod tests {
     #[test]
     fn zero_and_maximum_limits_are_clamped_to_usable_values() {
         for count in [0, usize::MAX] {
-            let (connections_max, client_connections_max, handshakes_max) = (count, count, count);
-            let (requests_per_stream_max, requests_max) = (count, count);
+            let connections_max = count;
+            let client_connections_max = count;
+            let handshakes_max = count;
+            let requests_per_stream_max = count;
+            let requests_max = count;
             let limits = ConnectionLimits {
                 connections_max,
                 client_connections_max,

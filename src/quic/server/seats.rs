@@ -38,7 +38,8 @@ impl Seats {
     }
 
     pub(super) fn take(&self, holder: QuotaKey, socket: SocketAddr) -> Option<Seat<'_>> {
-        let (mut taken, mut reservation) = (lock(&self.taken), self.quota.reservation_for(holder));
+        let mut taken = lock(&self.taken);
+        let mut reservation = self.quota.reservation_for(holder);
         if reservation.try_grow(1) {
             taken.by_socket.entry(socket).or_default().insert(0, Some(reservation));
         } else {

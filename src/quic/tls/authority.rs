@@ -132,8 +132,10 @@ impl Authority {
     ///
     /// Fails if a file is missing or invalid, or if the key does not match the certificate.
     pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
-        let (path, key_path) = (dir.join(AUTHORITY_FILES.0), dir.join(AUTHORITY_FILES.1));
-        let (certificates, key) = (read_certificates(&path)?, read_keys(&key_path)?.swap_remove(0));
+        let path = dir.join(AUTHORITY_FILES.0);
+        let key_path = dir.join(AUTHORITY_FILES.1);
+        let certificates = read_certificates(&path)?;
+        let key = read_keys(&key_path)?.swap_remove(0);
         let issuer = Issuer::new(key, certificates).map_err(|error| {
             unreadable(if matches!(error, IssuerError::Key) { &key_path } else { &path }, error.to_string())
         })?;
@@ -256,7 +258,8 @@ impl Authority {
         dir: &Path,
         name: &str,
     ) -> Result<(PathBuf, PathBuf), CredentialsError> {
-        let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+        let certificate = dir.join(format!("{name}.pem"));
+        let key = dir.join(format!("{name}.key"));
         self.issue(identity.clone())?.write(&certificate, &key)?;
         Ok((certificate, key))
     }
@@ -275,8 +278,8 @@ impl Authority {
         pinned: AuthorityHash,
         signer: &'a Credentials,
     ) -> Option<&'a CertificateDer<'static>> {
-        let (is_pinned, top) =
-            (|it: &&CertificateDer<'_>| authority_hash(it) == Some(pinned), self.issuer.top());
+        let is_pinned = |it: &&CertificateDer<'_>| authority_hash(it) == Some(pinned);
+        let top = self.issuer.top();
         if self.issuer.chain.iter().any(|it| is_pinned(&it)) {
             return Some(top);
         }

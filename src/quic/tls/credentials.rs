@@ -445,7 +445,8 @@ mod tests {
     }
 
     fn organisation() -> Organisation {
-        let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let root_key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate().unwrap();
         let root = authority("root").self_signed(&root_key).unwrap().pem();
         let root_issuer = Issuer::new(authority("root"), root_key);
         let intermediate = authority("intermediate").signed_by(&key, &root_issuer).unwrap().pem();
@@ -548,7 +549,8 @@ mod tests {
 
     #[test]
     fn appended_file_yields_the_latest_certificate_of_its_holder_that_has_a_key() {
-        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
+        let authority = Authority::generate("demo").unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("client.pem");
         let [old, new] = [1 << 33, 1 << 34].map(|expires| client(&authority, "shop.client", expires));
         let stranger = client(&authority, "other.client", 1 << 35);
@@ -568,8 +570,10 @@ mod tests {
 
     #[test]
     fn single_file_has_each_certificate_once_and_its_public_copy_has_no_key() {
-        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
-        let (own, path) = (client(&authority, "shop.client", 1 << 33), folder.path().join("client.pem"));
+        let authority = Authority::generate("demo").unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let own = client(&authority, "shop.client", 1 << 33);
+        let path = folder.path().join("client.pem");
         own.clone().trusting(&own).write(&path, &path).unwrap();
         assert_eq!(Credentials::read(&path, &path, &path).unwrap(), own);
         assert_eq!(Some(CertificateId::read(&path).unwrap().0), own.sender.certificate);
@@ -579,8 +583,10 @@ mod tests {
 
     #[test]
     fn error_of_an_incomplete_file_names_the_missing_part() {
-        let (authority, folder) = (Authority::generate("demo").unwrap(), tempfile::tempdir().unwrap());
-        let (own, path) = (client(&authority, "shop.client", 1 << 33), folder.path().join("client.pem"));
+        let authority = Authority::generate("demo").unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let own = client(&authority, "shop.client", 1 << 33);
+        let path = folder.path().join("client.pem");
         let website = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
         for (text, reason) in [
             (key_in_pem(&own.key), "no certificate"),
@@ -624,7 +630,8 @@ mod tests {
         let key = || KeyPair::generate().unwrap();
         let root = rcgen::CertifiedIssuer::self_signed(authority("root"), key()).unwrap();
         let middle = rcgen::CertifiedIssuer::signed_by(authority("middle"), key(), &root).unwrap();
-        let (own_key, folder) = (key(), tempfile::tempdir().unwrap());
+        let own_key = key();
+        let folder = tempfile::tempdir().unwrap();
         let own = authority("issuing").signed_by(&own_key, &middle).unwrap();
         let all = [own.der().clone(), middle.der().clone(), root.der().clone()];
         fs::write(folder.path().join("ca.pem"), certificates_in_pem(&all)).unwrap();

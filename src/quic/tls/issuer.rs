@@ -140,7 +140,8 @@ fn verify(
     root: &CertificateDer<'_>,
     usage: KeyUsage,
 ) -> Result<(), webpki::Error> {
-    let (own, anchors) = (EndEntityCert::try_from(&chain[0])?, [webpki::anchor_from_trusted_cert(root)?]);
+    let own = EndEntityCert::try_from(&chain[0])?;
+    let anchors = [webpki::anchor_from_trusted_cert(root)?];
     let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
     let algorithms = crypto_provider().signature_verification_algorithms.all;
     own.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None).map(drop)

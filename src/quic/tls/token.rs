@@ -95,7 +95,8 @@ impl FromStr for JoinToken {
                 .next()?;
             let mut parts = text.strip_prefix(PREFIX)?.rsplitn(3, '-');
             let mut next = || hex::decode(parts.next()?).ok()?.first_chunk().copied();
-            let (secret, authority) = (next()?, next()?);
+            let secret = next()?;
+            let authority = next()?;
             let token = JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret };
             (token.to_string() == text).then_some(token)
         };

@@ -33,7 +33,9 @@ fn truncated_change_is_not_decoded_as_its_first_steps() {
 
 #[test]
 fn members_of_a_joint_membership_ascend_without_duplicates() {
-    let (voters, outgoing, learners) = (ids(&[2, 5, 7]), ids(&[1, 5, 7]), ids(&[3, 9]));
+    let voters = ids(&[2, 5, 7]);
+    let outgoing = ids(&[1, 5, 7]);
+    let learners = ids(&[3, 9]);
     let joint = Membership(Box::new(Parts { voters, outgoing, learners, ..Parts::default() }));
     assert_eq!(Vec::from_iter(joint.members()), [1, 2, 3, 5, 7, 9].map(id));
 }

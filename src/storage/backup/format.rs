@@ -174,7 +174,9 @@ impl<R: Read> Reader<R> {
 
     /// Reads the head. Also returns whether the backup is of a cluster.
     pub(super) fn head(&mut self) -> Result<(Head, bool), BackupError> {
-        let (mut state, mut entries, mut is_of_cluster) = (Vec::new(), Vec::new(), false);
+        let mut state = Vec::new();
+        let mut entries = Vec::new();
+        let mut is_of_cluster = false;
         loop {
             match self.piece()? {
                 BackupFrame::Head(head) if !is_of_cluster => return Ok((*head, false)),
@@ -197,7 +199,8 @@ impl<R: Read> Reader<R> {
 
     pub(super) fn piece(&mut self) -> Result<BackupFrame, BackupError> {
         let torn = |_| BackupError::Damaged("it is truncated".to_owned());
-        let (mut length, mut expected) = ([0; 8], [0; 8]);
+        let mut length = [0; 8];
+        let mut expected = [0; 8];
         self.input.read_exact(&mut length).map_err(torn)?;
         self.input.read_exact(&mut expected).map_err(torn)?;
         let length = u64::from_le_bytes(length);

@@ -248,7 +248,8 @@ impl<R: Read> Backup<R> {
         if let Some(database) = database.as_ref().filter(|_| !self.reader.format.has_database) {
             database.reset()?;
         }
-        let (mut restorer, durable) = (database.map(|database| database.restorer()), self.durable());
+        let mut restorer = database.map(|database| database.restorer());
+        let durable = self.durable();
         let import = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
             Ok(restorer.put(part, |index| Ok(durable.version_at(index)?))?)
@@ -273,7 +274,8 @@ impl<R: Read> Backup<R> {
         mut import: impl FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
         let metadata = self.is_of_cluster.then(|| self.durable().metadata()).transpose()?;
-        let (mut logs, mut copies) = (RestoredLogs::default(), None);
+        let mut logs = RestoredLogs::default();
+        let mut copies = None;
         loop {
             match (self.reader.piece()?, &metadata) {
                 (BackupFrame::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,

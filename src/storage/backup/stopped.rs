@@ -53,9 +53,10 @@ pub fn back_up_with(
     // It only supplies the report.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
-    let (snapshot, logs) = (snapshot.ok_or(StartError::SnapshotMissing)?, logs.without_tombstones());
-    let (last, partitions) =
-        (entries.last().map_or(snapshot.at, |entry| entry.at).index, logs.iter().count());
+    let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
+    let logs = logs.without_tombstones();
+    let last = entries.last().map_or(snapshot.at, |entry| entry.at).index;
+    let partitions = logs.iter().count();
     let mut writer =
         Writer::begin(out, Format { has_database: handle.is_some(), is_interleaved: partitions > 1 })?;
     writer.put(&BackupFrame::Head(Box::new(Head {
@@ -87,7 +88,9 @@ fn write_logs(
     on_gap: OnGap,
     writer: &mut Writer<impl Write>,
 ) -> Result<Vec<Gap>, BackupError> {
-    let (mut begun, mut gaps, mut written) = (BTreeSet::new(), Vec::new(), Ok(()));
+    let mut begun = BTreeSet::new();
+    let mut gaps = Vec::new();
+    let mut written = Ok(());
     let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
         if batch.records.is_empty() {
             on_gap.note(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;

@@ -214,7 +214,8 @@ impl RedbStorage {
         partition: PartitionId,
         batches: &[Batch],
     ) -> Result<UpkeepResult, StorageError> {
-        let ((topic, number), transaction) = (key(partition), self.begin_write()?);
+        let (topic, number) = key(partition);
+        let transaction = self.begin_write()?;
         let mut table = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
         let mut repaired = 0;
         for batch in batches {

@@ -73,7 +73,8 @@ type SnapshotTable<'a> = redb::Table<'a, (u64, u64, u64), &'static [u8]>;
 
 /// Returns the range of keys of all parts of a snapshot.
 fn parts_of(at: Position) -> core::ops::RangeInclusive<(u64, u64, u64)> {
-    let (index, term) = (at.index.value(), at.term.value());
+    let index = at.index.value();
+    let term = at.term.value();
     (index, term, 0)..=(index, term, u64::MAX)
 }
 
@@ -234,7 +235,8 @@ impl RedbStorage {
             let found: Option<Owner> = self.read_meta(&meta, "owner")?;
             let found = found.ok_or_else(|| damaged(&self.place, "owner", "it is missing"))?;
             if found != *owner {
-                let (place, expected) = (self.place.clone(), owner.clone());
+                let place = self.place.clone();
+                let expected = owner.clone();
                 return Err(StorageError::OtherOwner { place, found, expected });
             }
         }
@@ -438,7 +440,8 @@ impl RedbStorage {
         let Some((expected, body)) = record.split_first_chunk::<8>() else {
             return Err(damaged(&self.place, name, "it is shorter than its checksum"));
         };
-        let (expected, found) = (u64::from_le_bytes(*expected), checksum(key, body));
+        let expected = u64::from_le_bytes(*expected);
+        let found = checksum(key, body);
         if found != expected {
             let reason = format!("its checksum is {found:016x}, not {expected:016x}");
             return Err(damaged(&self.place, name, &reason));

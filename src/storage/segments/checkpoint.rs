@@ -49,7 +49,8 @@ pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Optio
         return None;
     }
     replay.trim_summaries();
-    let (first, last) = (*numbers.first()?, *replay.full.back()?);
+    let first = *numbers.first()?;
+    let last = *replay.full.back()?;
     while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
         replay.before = replay.before.max(released.highest);
     }
@@ -143,7 +144,8 @@ impl Checkpoints {
         let (result, job) = mpsc::channel();
         self.job = Some(job);
         self.begun_in = last.number + 1;
-        let (folder, full) = (self.folder.share(), full.to_vec());
+        let folder = self.folder.share();
+        let full = full.to_vec();
         self.folder.run(Box::new(move || {
             let length = advance(&*folder, owner, &full, interval * INTERVALS_PER_JOB);
             drop(folder);

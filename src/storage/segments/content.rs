@@ -70,7 +70,8 @@ pub(super) enum Fault {
 
 impl Fault {
     pub(super) fn at(self, place: &str, number: u64) -> StorageError {
-        let (place, record) = (place.to_owned(), segment_name(number));
+        let place = place.to_owned();
+        let record = segment_name(number);
         match self {
             Fault::System(error) if is_lost(&error) => {
                 StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
@@ -142,7 +143,8 @@ impl Content {
     /// Rebuilds the invalid header at `offset`, if a record must begin there and its body is intact.
     fn rebuild_header(&mut self, offset: u64) -> Option<Header> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
-        let (damaged, rest) = (Header::decode_any(bytes)?, &bytes[RECORD_HEADER_BYTES..]);
+        let damaged = Header::decode_any(bytes)?;
+        let rest = &bytes[RECORD_HEADER_BYTES..];
         let chains: Vec<(u64, u32)> = match self.previous {
             Some((end, previous)) if end == offset => vec![(previous.serial + 1, previous.checksum)],
             // The predecessor is in another segment, so only damage to one byte of these two fields can be undone.
@@ -237,7 +239,8 @@ impl Content {
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(Fault::Body(reason));
         }
-        let (segment, payloads_at) = (self.segment.number, offset + to_u64(RECORD_HEADER_BYTES + used));
+        let segment = self.segment.number;
+        let payloads_at = offset + to_u64(RECORD_HEADER_BYTES + used);
         Ok(Decoded {
             header,
             record,
@@ -254,7 +257,8 @@ impl Content {
         let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
             return false;
         };
-        let (byte, mask) = (to_usize(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
+        let byte = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
+        let mask = 1 << (bit % 8);
         self.bytes[byte] ^= mask;
         let confirms = |found: LocatedChange<'_>| {
             let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
@@ -274,7 +278,8 @@ impl Content {
     /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment. Returns the first offset at which
     /// there is none, if that is before `end`.
     pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded, &[u8])) -> Option<u64> {
-        let (mut offset, mut gap) = (HEADER_BYTES, None);
+        let mut offset = HEADER_BYTES;
+        let mut gap = None;
         while offset < end {
             if let Some(decoded) = self.passable(offset).filter(|decoded| decoded.is_confirmed) {
                 offset += record_bytes(decoded.header.length);

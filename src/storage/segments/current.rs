@@ -76,7 +76,9 @@ impl Current {
         file.sync()?;
         folder.rename(beside, &segment_name(segment.number))?;
         folder.sync()?;
-        let (begin, end, highest) = (HEADER_BYTES, HEADER_BYTES, 0);
+        let begin = HEADER_BYTES;
+        let end = HEADER_BYTES;
+        let highest = 0;
         Ok(Current { file, segment, length, begin, end, serial, checksum, highest })
     }
 

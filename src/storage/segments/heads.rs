@@ -83,7 +83,8 @@ impl Heads {
 
     /// Returns the offsets in a stretch whose batches are missing or have no payload.
     pub(super) fn lost(&self, partition: PartitionId, stretch: &LogExtent) -> Vec<Range<Offset>> {
-        let (mut lost, mut from) = (Vec::new(), stretch.first);
+        let mut lost = Vec::new();
+        let mut from = stretch.first;
         while from < stretch.end {
             let found = self.find(partition, stretch, from);
             let end = found.last().map_or_else(|| self.end_of_gap(partition, stretch, from), Entry::end);
@@ -149,7 +150,9 @@ impl Heads {
 impl Block {
     /// Returns the batches that have records from `from` up to `end`. The last one is cut at `end`.
     fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
-        let (mut first, mut rest, mut found) = (self.first, &self.encoded[..], Vec::new());
+        let mut first = self.first;
+        let mut rest = &self.encoded[..];
+        let mut found = Vec::new();
         while first < end.min(self.end) {
             let ((count, stamp, time, length, at, fingerprint), used) =
                 codec::decode_prefix::<Packed>(rest).expect("it was encoded here");

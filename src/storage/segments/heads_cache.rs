@@ -163,7 +163,8 @@ mod tests {
         for segment in 1..=5 {
             heads_cache.begin(segment, Heads::default());
             for first in 0..90 {
-                let (first, epoch) = (Offset::new(segment * 90 + first), LeaderEpoch::new(1));
+                let first = Offset::new(segment * 90 + first);
+                let epoch = LeaderEpoch::new(1);
                 let records = PayloadLocation::new(segment, 0, 100);
                 let entry =
                     Entry { first, epoch, count: 1, stamp: None, time: WallSeconds(1), length: 100, records };

@@ -75,7 +75,8 @@ impl LogExtent {
 
     /// Returns the part between these offsets. Its size in bytes is estimated.
     fn between(&self, first: Offset, end: Offset) -> LogExtent {
-        let (first, end) = (self.first.max(first), self.end.min(end));
+        let first = self.first.max(first);
+        let end = self.end.min(end);
         let length = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
         let share = u128::from(self.bytes) * length(first, end) / length(self.first, self.end).max(1);
         LogExtent { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
@@ -292,7 +293,8 @@ impl Index {
 impl Log {
     /// Removes the parts before the start and after the end of the log.
     fn cut(&mut self, live: &mut SortedMap<u64, Live>) {
-        let (start, end) = (self.start, self.end);
+        let start = self.start;
+        let end = self.end;
         let is_outside = |stretch: &mut LogExtent| stretch.first < start || end < stretch.end;
         while let Some(first) = self.stretches.pop_front_if(is_outside) {
             forget(live, &first);
@@ -341,7 +343,8 @@ mod tests {
 
     /// A batch of ten records.
     fn batch(first: u64, segment: u64) -> Entry<PayloadLocation> {
-        let (first, epoch) = (Offset::new(first), LeaderEpoch::new(1));
+        let first = Offset::new(first);
+        let epoch = LeaderEpoch::new(1);
         let records = PayloadLocation::new(segment, 0, 100);
         Entry { first, epoch, count: 10, stamp: None, time: WallSeconds(1), length: 100, records }
     }

@@ -176,7 +176,8 @@ impl SegmentLog {
         let owner = record::owner_hash(owner);
         let found = recovery::read(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
         let mut replay = found.replay;
-        let (logs, mut scrub) = (replay.take_logs(), Scrub::default());
+        let logs = replay.take_logs();
+        let mut scrub = Scrub::default();
         for segment in replay.damaged_segments() {
             scrub.suspect(segment);
         }

@@ -44,7 +44,9 @@ impl SegmentLog {
             let read = Read { partition, from: from.max(stretch.first), until: stretch.end, bytes };
             let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
                 let count = saturating_u32(lost.end.value() - lost.start.value());
-                let (first, epoch, time) = (lost.start, stretch.epoch, WallSeconds::UNKNOWN);
+                let first = lost.start;
+                let epoch = stretch.epoch;
+                let time = WallSeconds::UNKNOWN;
                 tracing::error!("{}", super::recovery::lost(self.folder.place(), partition, lost));
                 self.mover.is_damaged |= self.heads_cache.has_damage(stretch.segment);
                 vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]

@@ -86,7 +86,9 @@ impl SegmentLog {
 
     /// Finds the batches of a read. Only the first segment is scanned for them, if that is necessary.
     fn select(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
-        let (mut found, mut from, mut left) = (Vec::new(), read.from, read.bytes);
+        let mut found = Vec::new();
+        let mut from = read.from;
+        let mut left = read.bytes;
         let mut trailers = 0;
         loop {
             let Some(stretch) = self.index.stretches(read.partition, from).next() else { return Ok(found) };

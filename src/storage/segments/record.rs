@@ -97,7 +97,8 @@ impl Segment {
     /// If the salt is damaged, too, the record's header yields one with the same effect on all checksums. Its body confirms that.
     pub(super) fn rebuild(bytes: &[u8], number: u64, owner: u64) -> Option<Segment> {
         let record = bytes.get(to_usize(HEADER_BYTES)..)?;
-        let (header, stored) = (Header::decode(record)?, u64_at(bytes, 24));
+        let header = Header::decode(record)?;
+        let stored = u64_at(bytes, 24);
         let with = |flipped: u64| Segment { number, salt: stored ^ flipped, owner };
         let checksum = |flipped| with(flipped).header_checksum(HEADER_BYTES, &header);
         let segment = with(Solver::of(checksum).find(header.own ^ checksum(0)));
@@ -177,7 +178,8 @@ impl Header {
             return None;
         }
         let length = usize::try_from(u32_at(bytes, 0)).ok()?;
-        let (checksum, serial) = (u32_at(bytes, 4), u64_at(bytes, 8));
+        let checksum = u32_at(bytes, 4);
+        let serial = u64_at(bytes, 8);
         Some(Header { length, checksum, serial, before: u32_at(bytes, 16), own: u32_at(bytes, 20) })
     }
 

@@ -115,7 +115,8 @@ pub(super) fn read(
         None => {}
     }
     remove_leftovers(folder, &names, &replay).map_err(failed)?;
-    let (serial, checksum) = (replay.serial, replay.checksum);
+    let serial = replay.serial;
+    let checksum = replay.checksum;
     let current = match &last {
         &Some((Content { segment, ref bytes, .. }, Replayed { full, latest })) => {
             let Full { length, written, end, highest, .. } = full;
@@ -295,7 +296,8 @@ impl Reader<'_> {
 ///
 /// The error is the offset of a damaged record that may have changed entries.
 fn read_entries(content: &mut Content, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
-    let (mut offset, mut passed) = (HEADER_BYTES, None);
+    let mut offset = HEADER_BYTES;
+    let mut passed = None;
     while offset < end {
         let decoded = content.passable(offset).ok_or(offset)?;
         match decoded.record {

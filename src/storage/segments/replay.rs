@@ -99,7 +99,10 @@ impl Replay {
         content: &mut Content,
         next: impl Fn() -> Option<Next>,
     ) -> Result<Replayed, Fault> {
-        let (mut begin, mut end, mut latest, mut highest) = (HEADER_BYTES, HEADER_BYTES, 0, 0);
+        let mut begin = HEADER_BYTES;
+        let mut end = HEADER_BYTES;
+        let mut latest = 0;
+        let mut highest = 0;
         let mut skipped = Skipped::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
@@ -129,7 +132,8 @@ impl Replay {
         if skipped != Skipped::default() {
             self.supersede(skipped, next())?;
         }
-        let (number, length) = (content.segment.number, content.length());
+        let number = content.segment.number;
+        let length = content.length();
         Ok(Replayed { full: Full { number, length, written: end - begin, end, highest }, latest })
     }
 
@@ -307,7 +311,8 @@ impl Replay {
     /// Takes the logs, with all their batches or with summaries.
     pub(super) fn take_logs(&mut self) -> Logs<()> {
         self.listed.take().unwrap_or_else(|| {
-            let (logs, summaries) = (logs::begin(&self.index.states()), core::mem::take(&mut self.summaries));
+            let logs = logs::begin(&self.index.states());
+            let summaries = core::mem::take(&mut self.summaries);
             let mut stored: Vec<Stored> = logs.stored();
             for log in stored.iter_mut() {
                 summaries.fill(log);
@@ -340,7 +345,8 @@ mod tests {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let [first, start, end] = [4, 6, 7].map(Offset::new);
         let records = logs::PayloadLocation::new(2, 0, 100);
-        let (epoch, time) = (LeaderEpoch::new(1), WallSeconds(1));
+        let epoch = LeaderEpoch::new(1);
+        let time = WallSeconds(1);
         let moved = log::Entry { first, epoch, count: 3, stamp: None, time, length: 100, records };
         let mut replay = Replay::default();
         replay.extend_log(LogState { partition, start, end, high_watermark: start });
@@ -354,7 +360,8 @@ mod tests {
     fn trimmed_records_in_a_checkpoint_leave_no_epoch_in_an_empty_log() {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let [first, start] = [4, 6].map(Offset::new);
-        let (epoch, time) = (LeaderEpoch::new(1), WallSeconds(1));
+        let epoch = LeaderEpoch::new(1);
+        let time = WallSeconds(1);
         let trimmed = log::Entry { first, epoch, count: 2, stamp: None, time, length: 100, records: () };
         let mut replay = Replay::default();
         replay.extend_log(LogState { partition, start, end: start, high_watermark: start });

@@ -202,7 +202,8 @@ impl SegmentLog {
             self.supply.wait();
         }
         while self.spares.count() <= kept {
-            let (length, segment) = (self.segment_bytes, self.current.segment.number);
+            let length = self.segment_bytes;
+            let segment = self.current.segment.number;
             match self.spares.make(&*self.folder, Creation::Now, length, segment) {
                 Ok(()) => {}
                 Err(error) if is_full(&error) => {

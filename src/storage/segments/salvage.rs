@@ -52,7 +52,8 @@ impl<F: Folder> Salvage<F> {
         let names = folder.list().map_err(|error| failed(&folder, &error))?;
         let names: Vec<String> =
             names.iter().filter_map(|name| Some(name.strip_prefix(prefix)?.to_owned())).collect();
-        let (place, prefix) = (folder.place(), prefix.to_owned());
+        let place = folder.place();
+        let prefix = prefix.to_owned();
         let (state, entries, logs, corrections) = Default::default();
         let mut salvage =
             Salvage { folder, prefix, state, entries, logs, corrections, serial: None, lost_writes: 0 };

@@ -83,7 +83,8 @@ impl SegmentLog {
 
     fn next_of_pass(&mut self) -> Option<u64> {
         if self.scrub.pass.is_empty() && self.scrub.snapshot.is_none() {
-            let (last, scrub) = (self.current.segment.number, &mut self.scrub);
+            let last = self.current.segment.number;
+            let scrub = &mut self.scrub;
             let first = self.full.front().map_or(last, |full| full.number);
             scrub.pass = (first..=last).collect();
             scrub.pass.rotate_left(to_usize(self.salt % (last - first + 1)));
@@ -128,7 +129,8 @@ impl SegmentLog {
 
     /// Appends those of these batches that cannot be read. The error is that of the write.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
-        let (mut writing, mut repaired) = (LogWrites::default(), 0);
+        let mut writing = LogWrites::default();
+        let mut repaired = 0;
         for batch in batches {
             let stretch = self.index.stretches(partition, batch.first).next();
             let Some(stretch) = stretch.filter(|stretch| stretch.first < batch.end()) else { continue };

@@ -28,7 +28,8 @@ impl ScrubAhead {
             return;
         }
         self.finish();
-        let ((result, job), folder) = (mpsc::channel(), self.folder.share());
+        let (result, job) = mpsc::channel();
+        let folder = self.folder.share();
         self.job = Some((full.number, job));
         self.folder.run(Box::new(move || {
             let heads = scan(&*folder, owner, &full);

@@ -86,11 +86,13 @@ impl SnapshotFiles {
     ) -> Option<SnapshotCheck> {
         let name = name(lock(&self.named).current.filter(|at| *at == check.at)?);
         let mut read = || -> io::Result<Option<bool>> {
-            let (file, mut stored) = (self.folder.open(&name)?, [0; HEADER_BYTES]);
+            let file = self.folder.open(&name)?;
+            let mut stored = [0; HEADER_BYTES];
             let Some(length) = file.length()?.checked_sub(to_u64(HEADER_BYTES)) else {
                 return Ok(Some(false));
             };
-            let (end, mut buffer) = (length.min(check.read + CHECKED_BYTES), Vec::new());
+            let end = length.min(check.read + CHECKED_BYTES);
+            let mut buffer = Vec::new();
             while check.read < end {
                 buffer.resize(to_usize(end - check.read).min(PIECE_BYTES), 0);
                 file.read(to_u64(HEADER_BYTES) + check.read, &mut buffer)?;

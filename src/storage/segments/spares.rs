@@ -186,7 +186,8 @@ impl Preallocator {
             return;
         }
         let (alive, ended) = mpsc::channel::<()>();
-        let (own, spares) = (self.folder.share(), spares.clone());
+        let own = self.folder.share();
+        let spares = spares.clone();
         self.job = Some(ended);
         self.folder.run(Box::new(move || {
             while spares.count() <= kept {
@@ -239,7 +240,8 @@ pub(super) fn make_zeros(
 fn fill(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut file = folder.create(creation.name())?;
-    let (mut written, mut unsynced) = (0, 0);
+    let mut written = 0;
+    let mut unsynced = 0;
     while written < length {
         let bytes = to_usize(length - written).min(ZEROS.len());
         file.write(written, &ZEROS[..bytes])?;
@@ -288,7 +290,8 @@ mod tests {
     #[test]
     fn a_new_file_does_not_replace_the_one_that_was_just_taken() {
         let folder = tempfile::tempdir().unwrap();
-        let (folder, spares) = (SystemFolder::claim(folder.path()).unwrap(), Spares::default());
+        let folder = SystemFolder::claim(folder.path()).unwrap();
+        let spares = Spares::default();
         spares.make(&folder, Creation::InAdvance, 100, 1).unwrap();
         let taken = spares.take(100).unwrap();
         folder.open(&taken.name).unwrap().write(0, b"the header").unwrap();

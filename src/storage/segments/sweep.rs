@@ -47,14 +47,16 @@ type Visit<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 
 impl SegmentLog {
     pub(super) fn survey(&self) -> Result<Survey, StorageError> {
-        let (mut survey, mut waiting) = (Survey::default(), SortedMap::<u64, Vec<_>>::new());
+        let mut survey = Survey::default();
+        let mut waiting = SortedMap::<u64, Vec<_>>::new();
         for partition in self.index.partitions() {
             for stretch in self.index.stretches(partition, Offset::default()) {
                 waiting.entry(stretch.segment).or_default().push((partition, stretch));
             }
         }
         for full in self.full.iter().copied().filter(|full| !full.is_gap()).chain([self.current.fill()]) {
-            let (loaded, mut lost) = (self.load(&full)?, None);
+            let loaded = self.load(&full)?;
+            let mut lost = None;
             for (partition, stretch) in waiting.remove(&full.number).unwrap_or_default() {
                 loaded.read(partition, &stretch, &mut |partition, batch| {
                     if batch.records.is_empty() {
@@ -104,7 +106,8 @@ impl SegmentLog {
     }
 
     fn load(&self, full: &Full) -> Result<Loaded, StorageError> {
-        let (name, place) = (segment_name(full.number), self.folder.place());
+        let name = segment_name(full.number);
+        let place = self.folder.place();
         let mut content = match Content::load_readable(&*self.folder, &name, full.number, self.owner) {
             Ok(content) => content,
             Err(Fault::System(error)) => return Err(self.failed(&error)),
@@ -140,7 +143,8 @@ impl Loaded {
             let lost = entries.is_empty().then(|| from..self.heads.end_of_gap(partition, stretch, from));
             let placeholder = |Range { start: first, end }: Range<Offset>| {
                 let count = saturating_u32(end.value() - first.value());
-                let (epoch, time) = (stretch.epoch, WallSeconds::UNKNOWN);
+                let epoch = stretch.epoch;
+                let time = WallSeconds::UNKNOWN;
                 Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }
             };
             // A copy, so that a batch which the visitor keeps does not hold the whole segment.

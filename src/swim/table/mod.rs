@@ -282,7 +282,8 @@ impl Table {
 
     /// Returns the last record that a member published.
     pub(super) fn record(&self, place: MemberIndex) -> Record {
-        let (entry, details) = (self.entry(place), self.details(place));
+        let entry = self.entry(place);
+        let details = self.details(place);
         Record {
             id: entry.id(),
             epoch: entry.epoch,
@@ -313,7 +314,8 @@ impl Table {
     ///
     /// Members of different versions compare these hashes, so the computation never changes.
     pub(super) fn word(&self, place: MemberIndex) -> u32 {
-        let (entry, details) = (&self.entries[place.at()], self.details(place));
+        let entry = &self.entries[place.at()];
+        let details = self.details(place);
         if entry.is_record_outdated {
             return 0;
         }
@@ -471,7 +473,8 @@ impl Table {
     pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
         // In a small index, several buckets share a cell.
         let cells = self.index.len();
-        let (start, end) = (bucket * cells / BUCKETS, ((bucket + 1) * cells).div_ceil(BUCKETS));
+        let start = bucket * cells / BUCKETS;
+        let end = ((bucket + 1) * cells).div_ceil(BUCKETS);
         // The index cell of a member is its home cell or one after it, with no empty cell in between.
         let behind = (end..start + self.index.len()).map(|cell| cell & (self.index.len() - 1));
         let overflow = behind.map_while(|cell| self.index[cell]);

@@ -10,7 +10,8 @@ use crate::base::primitives::{to_u64, to_usize};
 /// A member is found by its address. As in production, the transport refuses a peer that shows our own certificate, and
 /// reports one that we look for.
 fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
-    let (mut asked, mut told) = (Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut told = Vec::new();
     for now in millis.step_by(20).map(at) {
         for swim in members.iter_mut() {
             swim.handle_timeout(now);
@@ -18,7 +19,8 @@ fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
         while let Some((turn, output)) =
             (0..members.len()).find_map(|turn| Some((turn, members[turn].poll()?)))
         {
-            let (from, via) = (members[turn].id(), members[turn].record().address);
+            let from = members[turn].id();
+            let via = members[turn].record().address;
             let find = |to: Target| members.iter().position(|swim| swim.record().address == to.address);
             match output {
                 Output::Event(event) => told.push((turn, event)),

@@ -38,7 +38,9 @@ fn cluster() -> ClusterName {
 }
 
 fn record(id: u64, incarnation: u64) -> Record {
-    let (zone, metadata_version, metadata_hash) = (0, 0, 0);
+    let zone = 0;
+    let metadata_version = 0;
+    let metadata_hash = 0;
     Record {
         id: node(id),
         epoch: epoch(incarnation),
@@ -391,7 +393,8 @@ fn stall_discards_probe_and_extends_suspicions_once() {
     let mut swim = member(3);
     hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), by: node(3) }]);
     pass(&mut swim, 1_500);
-    let (stopped, health) = (31_000, swim.health());
+    let stopped = 31_000;
+    let health = swim.health();
     for later in 0..5 {
         hears(&mut swim, stopped + later, 3, &[]);
     }
@@ -559,7 +562,8 @@ fn work_does_not_grow_with_the_number_of_members() {
         }
         swim.work() - before
     };
-    let (few, many) = (work(100), work(10_000));
+    let few = work(100);
+    let many = work(10_000);
     assert!(many <= few * 3 / 2, "{few} steps among a hundred, {many} among ten thousand");
 }
 
@@ -602,7 +606,8 @@ fn probe_of_a_forgotten_member_ends_without_a_suspicion_if_its_address_is_reused
     pass(&mut swim, 1_000);
     let probe = swim.probing.current.as_mut().unwrap();
     probe.id = node(9);
-    let (successor, sequence) = (probe.to, probe.sequence);
+    let successor = probe.to;
+    let sequence = probe.sequence;
     swim.met_another_member(successor, sequence);
     assert!(swim.probing.current.is_none());
     assert_eq!([state(&swim, 2), state(&swim, 9)], [Some(State::Alive), None]);

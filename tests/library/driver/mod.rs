@@ -58,7 +58,8 @@ impl Disk for Memory {
     async fn completed(&mut self) -> Completion {
         let Some(id) = self.written.take() else { return core::future::pending().await };
         if self.fails {
-            let (place, reason) = ("memory".to_owned(), "the sync failed".to_owned());
+            let place = "memory".to_owned();
+            let reason = "the sync failed".to_owned();
             return Completion::Written(id, Err(StorageError::Failed { place, reason }));
         }
         Completion::Written(id, Ok(()))

@@ -34,7 +34,8 @@ fn pages_have_a_title_and_complete_code_blocks() {
 
 #[test]
 fn links_work_on_a_git_host() {
-    let (mut complaints, mut checked) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut checked = 0;
     for page in pages() {
         for Link { label, target, kind } in &page.links {
             checked += 1;
@@ -56,7 +57,8 @@ fn links_work_on_a_git_host() {
 
 #[test]
 fn source_names_only_pages_and_sections_that_exist() {
-    let (mut complaints, mut checked) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut checked = 0;
     let directories = ["src", "examples", "sim/src", "sim/examples", "fuzz/src"];
     for path in directories.iter().flat_map(|directory| files(&root().join(directory), "rs")) {
         for target in read(&path).split(['`', '"']).filter(|piece| piece.starts_with("docs/")) {
@@ -113,7 +115,8 @@ fn rust_code_of_every_page_is_compiled() {
 /// The manual writes a file, a colon, and a list of functions, each in backticks.
 #[test]
 fn internals_name_functions_that_exist() {
-    let (mut complaints, mut checked) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut checked = 0;
     for page in pages().iter().filter(|page| page.path.starts_with(root().join("docs/internals"))) {
         let pieces: Vec<&str> = page.text.split('`').collect();
         for (at, file) in pieces.iter().enumerate() {

@@ -36,7 +36,8 @@ fn manual_names_only_commands_and_flags_that_exist() {
 #[test]
 fn manual_names_only_yaml_keys_that_exist() {
     let known = keys_of_the_product();
-    let (mut complaints, mut checked) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut checked = 0;
     for page in pages() {
         for result in check_keys(&page, &known) {
             checked += 1;
@@ -84,7 +85,8 @@ fn manual_names_only_stages_and_cargo_targets_that_exist() {
         let paths = [".", "sim"].map(|package| root().join(package).join(directory).join(name));
         paths.iter().any(|path| path.join("main.rs").exists() || path.with_extension("rs").exists())
     };
-    let (mut complaints, mut checked) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut checked = 0;
     for page in pages() {
         let code = page.blocks.iter().map(|(_, code)| code).chain(&page.spans);
         for line in code.flat_map(|code| code.lines()) {
@@ -114,7 +116,8 @@ fn manual_names_only_stages_and_cargo_targets_that_exist() {
 
 #[test]
 fn false_statements_about_keys_commands_and_flags_are_detected() {
-    let (program, known) = (command_line(), keys_of_the_product());
+    let program = command_line();
+    let known = keys_of_the_product();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("page.md");
     let is_rejected = |text: &str| {

@@ -30,7 +30,8 @@ async fn is_turned_away(client: &Client, why: &str) {
 
 #[tokio::test]
 async fn a_client_with_an_expired_certificate_fails_at_once() {
-    let (cluster, folder) = (start(builder(1)).await, tempfile::tempdir().expect("a folder"));
+    let cluster = start(builder(1)).await;
+    let folder = tempfile::tempdir().expect("a folder");
     let (certificate, key) = issue_expired(cluster.authority(), folder.path());
     let expired = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("it is one");
     assert!(expired.verify().is_err());
@@ -42,7 +43,8 @@ async fn a_client_with_an_expired_certificate_fails_at_once() {
 
 #[tokio::test]
 async fn refusal_counts_during_the_next_dial_until_it_is_outdated() {
-    let (cluster, folder) = (start(builder(1)).await, tempfile::tempdir().expect("a folder"));
+    let cluster = start(builder(1)).await;
+    let folder = tempfile::tempdir().expect("a folder");
     let (certificate, key) = issue_expired(cluster.authority(), folder.path());
     let expired = Credentials::read(&folder.path().join("ca.pem"), &certificate, &key).expect("it is one");
     let cable = Cable::default();
@@ -62,7 +64,8 @@ async fn refusal_counts_during_the_next_dial_until_it_is_outdated() {
 
 #[tokio::test]
 async fn running_client_reloads_its_certificate() {
-    let (cluster, earlier) = (start(builder(1)).await, authority());
+    let cluster = start(builder(1)).await;
+    let earlier = authority();
     let client = client(&cluster, &issue(&earlier, "test", Caller::Client));
     client.put("key", "value").await.expect_err("the node does not know this authority");
     let operator = client.certificate_reloader().renew(&issue(cluster.authority(), "test", Caller::Operator));
@@ -101,7 +104,9 @@ async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
 
 #[tokio::test]
 async fn ca_is_rotated_while_both_are_trusted() {
-    let (mut cluster, old, new) = (prepare(builder(1)), authority(), authority());
+    let mut cluster = prepare(builder(1));
+    let old = authority();
+    let new = authority();
     let folder = tempfile::tempdir().expect("a folder");
     let identity = |caller| issue(&old, "test", caller).identity().clone();
     let files = |authority: &rivven_cluster::quic::Authority, caller, name: &str| {

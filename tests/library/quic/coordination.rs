@@ -181,7 +181,8 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
 async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock() {
     let mut cluster = start(builder(3)).await;
     let follower = follower(&cluster).await;
-    let (client, holder) = (cluster.client(follower % 3 + 1).clone(), cluster.client(follower).clone());
+    let client = cluster.client(follower % 3 + 1).clone();
+    let holder = cluster.client(follower).clone();
     let lifetime = Duration::from_secs(3);
     let held = holder.lock("lock", lifetime).await.expect("no other program wants it");
     let lost = held.lease().clone();
@@ -235,7 +236,8 @@ async fn canceled_waiter_leaves_the_lock_queue() {
 async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
     let cluster = start(builder(3)).await;
     let client = external(&cluster);
-    let (impatient, other) = (lease(&client).await, lease(&client).await);
+    let impatient = lease(&client).await;
+    let other = lease(&client).await;
     tokio::select! {
         biased;
         _ = impatient.lock("lock") => unreachable!("no node answers at once"),
@@ -280,7 +282,8 @@ async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_that_all_clients_find() {
     let cluster = start(builder(3)).await;
-    let (client, observer) = (external(&cluster), external(&cluster));
+    let client = external(&cluster);
+    let observer = external(&cluster);
     assert_eq!(observer.leader("shard 1").await, Ok(None));
     let first = lease(&client).await.elect("shard 1", "10.0.0.1:80").await.expect("the only candidate");
     let second =
@@ -329,7 +332,8 @@ async fn barrier_opens_when_all_participants_have_arrived() {
 async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
     let mut cluster = start(builder(3)).await;
     let follower = follower(&cluster).await;
-    let (client, other) = (cluster.client(follower).clone(), cluster.client(follower % 3 + 1).clone());
+    let client = cluster.client(follower).clone();
+    let other = cluster.client(follower % 3 + 1).clone();
     let stays = enqueue(&other, 1, |lease| async move { lease.barrier("start", 2).await }).await;
     let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
     let passed = soon(lease.barrier("start", 2)).await.expect("all have come");
@@ -390,7 +394,8 @@ async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_is_listed_until_it_leaves_or_its_lease_ends() {
     let cluster = start(builder(3)).await;
-    let (client, crashing) = (external(&cluster), external(&cluster));
+    let client = external(&cluster);
+    let crashing = external(&cluster);
     let listed = async || client.instances("api").await.expect("a majority is up");
     let first = lease(&client).await.register("api", "10.0.0.1:80").await.expect("a majority is up");
     let short = crashing.lease(Duration::from_secs(3)).await.expect("a majority is up");
@@ -432,7 +437,8 @@ async fn names_and_keys_may_have_any_characters() {
 async fn lock_timeout_reports_the_current_holder() {
     let cluster = start(builder(3)).await;
     let client = external(&cluster);
-    let (first, second) = (lease(&client).await, lease(&client).await);
+    let first = lease(&client).await;
+    let second = lease(&client).await;
     first.set_description("program 1").await.expect("a majority is up");
     let held = first.lock("lock").await.expect("no other program wants it");
     for patience in [Duration::ZERO, Duration::from_millis(50)] {
@@ -453,7 +459,8 @@ async fn lock_timeout_reports_the_current_holder() {
 async fn a_lease_that_is_ended_or_dropped_frees_everything_at_once() {
     let cluster = with_all_features().await;
     let client = external(&cluster);
-    let (ended, dropped) = (lease(&client).await, lease(&client).await);
+    let ended = lease(&client).await;
+    let dropped = lease(&client).await;
     let hold = |key| Transaction::new().then(Operation::hold(key, "x"));
     let session = dropped.session().clone();
     for (lease, key) in [(&ended, "ended"), (&dropped, "dropped")] {
@@ -501,7 +508,8 @@ async fn holder_is_notified_when_its_key_is_deleted() {
 async fn leader_can_update_its_value_and_elections_are_namespaced() {
     let cluster = start(builder(3)).await;
     let client = external(&cluster);
-    let (shop, blog) = (client.with_prefix("shop/"), client.with_prefix("blog/"));
+    let shop = client.with_prefix("shop/");
+    let blog = client.with_prefix("blog/");
     let elected = lease(&shop).await.elect("boss", "starting").await.expect("the only candidate");
     elected.set_value("ready").await.expect("a majority is up");
     assert_eq!(shop.leader("boss").await, Ok(Some(("ready".into(), elected.token()))));
@@ -533,7 +541,8 @@ async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
     let begun = Arc::new(AtomicUsize::new(0));
     let mut programs = JoinSet::new();
     for _ in 0..PROGRAMS {
-        let (lease, begun) = (lease(&client).await, Arc::clone(&begun));
+        let lease = lease(&client).await;
+        let begun = Arc::clone(&begun);
         programs.spawn(async move {
             for round in 1..=4 {
                 begun.fetch_add(1, Ordering::Relaxed);
@@ -556,7 +565,8 @@ async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_clients_of_two_nodes_share_locks_and_watch_each_other() {
     let cluster = start(builder(3)).await;
-    let (one, two) = (cluster.client(1), cluster.client(2));
+    let one = cluster.client(1);
+    let two = cluster.client(2);
     let first = one.lock("lock", LONG).await.expect("no other program wants it");
     let second = enqueue(two, 2, |lease| async move { lease.lock("lock").await }).await;
     for (writer, watcher, value) in [(one, two, "1"), (two, one, "2")] {

@@ -155,8 +155,9 @@ async fn deletion_without_enough_replicas_times_out_beside_other_reads() {
     nodes.stop(if leader(TOPIC, 0).value() == 3 { 2 } else { 3 }).await.expect("it stops");
 
     let consumer = |topic, number| Consumer::new(partitions.clone(), topic, number, StartAt::Earliest);
-    let (mut deleting, mut reading, writing) =
-        (consumer(TOPIC, 0), consumer("other", beside), producer("other"));
+    let mut deleting = consumer(TOPIC, 0);
+    let mut reading = consumer("other", beside);
+    let writing = producer("other");
     let trickle = async {
         for _ in 0..300 {
             writing.send_to(beside, Record::default()).await.expect("two replicas are enough");

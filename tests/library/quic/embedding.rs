@@ -111,7 +111,8 @@ fn assert_released(process: &Arc<Process>) {
 #[tokio::test]
 async fn part_of_the_process_survives_a_restart_and_a_join() {
     let folder = tempfile::tempdir().unwrap();
-    let (configs, mut nodes) = (configs(4, folder.path()), Vec::new());
+    let configs = configs(4, folder.path());
+    let mut nodes = Vec::new();
     let start = async |place: usize| {
         let process = Arc::<Process>::default();
         (RaftNode::with_state_machine(configs[place].clone(), counter(&process)).await.unwrap(), process)
@@ -147,7 +148,8 @@ async fn part_of_the_process_survives_a_restart_and_a_join() {
 
 #[tokio::test]
 async fn state_machine_is_dropped_off_the_task_after_a_failed_start_and_without_a_shutdown() {
-    let (folder, process) = (tempfile::tempdir().unwrap(), Arc::<Process>::default());
+    let folder = tempfile::tempdir().unwrap();
+    let process = Arc::<Process>::default();
     let config = configs(1, folder.path()).remove(0);
     let node = RaftNode::with_state_machine(config.clone(), counter(&process)).await.unwrap();
     node.wait_ready().await.unwrap();
@@ -171,12 +173,14 @@ async fn state_machine_is_dropped_off_the_task_after_a_failed_start_and_without_
 
 #[tokio::test]
 async fn copy_for_a_rejected_long_query_is_dropped_off_the_task() {
-    let (folder, process) = (tempfile::tempdir().unwrap(), Arc::<Process>::default());
+    let folder = tempfile::tempdir().unwrap();
+    let process = Arc::<Process>::default();
     let node =
         RaftNode::with_state_machine(configs(1, folder.path()).remove(0), counter(&process)).await.unwrap();
     node.wait_ready().await.unwrap();
-    let ((open, opened), (is_shut, shut), shared) =
-        (std::sync::mpsc::channel::<()>(), tokio::sync::oneshot::channel(), Arc::clone(&process));
+    let (open, opened) = std::sync::mpsc::channel::<()>();
+    let (is_shut, shut) = tokio::sync::oneshot::channel();
+    let shared = Arc::clone(&process);
     let keeper = std::thread::spawn(move || {
         let _gate = shared.gate.lock();
         is_shut.send(()).unwrap();
@@ -199,7 +203,8 @@ async fn copy_for_a_rejected_long_query_is_dropped_off_the_task() {
 #[tokio::test]
 async fn application_sees_reachable_members_and_acts_as_an_operator() {
     let folder = tempfile::tempdir().unwrap();
-    let (configs, mut nodes) = (configs(3, folder.path()), Vec::new());
+    let configs = configs(3, folder.path());
+    let mut nodes = Vec::new();
     for config in &configs {
         nodes.push(RaftNode::new(config.clone()).await.unwrap());
     }
@@ -235,7 +240,8 @@ async fn application_sees_reachable_members_and_acts_as_an_operator() {
 #[tokio::test]
 async fn node_listens_on_one_address_and_advertises_another() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut configs, mut nodes) = (configs(2, folder.path()), Vec::new());
+    let mut configs = configs(2, folder.path());
+    let mut nodes = Vec::new();
     let port = configs[0].addresses[&1].parse::<SocketAddr>().unwrap().port();
     let authority = authority();
     for config in &mut configs {

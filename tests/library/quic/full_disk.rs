@@ -111,7 +111,8 @@ impl FileBytes for SmallFile {
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let (content, from) = (self.content.lock().unwrap(), usize::try_from(offset).unwrap());
+        let content = self.content.lock().unwrap();
+        let from = usize::try_from(offset).unwrap();
         let bytes = content.get(from..from + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
         Ok(())
@@ -218,7 +219,8 @@ async fn cluster_with_full_disks_recovers_when_a_topic_is_deleted() {
         partitions.create_topic(NewTopic::new(topic, 1)).await.expect("it is created");
     }
     // Both topics share their segments. One of five records is kept.
-    let (mut kept, mut number) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut number = 0;
     loop {
         let topic = if number % 5 == 0 { "kept" } else { "large" };
         match produce(&partitions, topic, number).await {

@@ -47,7 +47,8 @@ fn tick_off(due: &mut BTreeSet<Bytes>, got: &GroupRecords) {
 async fn each_record_is_delivered_once_across_rebalances() {
     let (_nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 4)).await.expect("it is created");
-    let (mut due, mut first) = (produce(&partitions, 0..40).await, join(&partitions).await);
+    let mut due = produce(&partitions, 0..40).await;
+    let mut first = join(&partitions).await;
     tick_off(&mut due, &next(&mut first).await);
     let mut second = join(&partitions).await;
     let mut news = second.subscribe();

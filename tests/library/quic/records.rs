@@ -133,7 +133,8 @@ async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
     // An offset beyond the end is rejected, and the consumer continues from another one.
     let mut consumer = Consumer::new(partitions.clone(), "orders", 0, StartAt::Offset(Offset::new(99)));
     let failed = consumer.next().await;
-    let (start, end) = (Offset::new(0), Offset::new(3));
+    let start = Offset::new(0);
+    let end = Offset::new(3);
     assert_eq!(failed, Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, end })));
     consumer.seek(StartAt::Latest);
     assert_eq!(consumer.next().await, Ok(Vec::new()));
@@ -167,7 +168,8 @@ async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
         stamp: None,
         records: "no records at all".into(),
     };
-    let (partition, current) = (route.partition, route.epoch);
+    let partition = route.partition;
+    let current = route.epoch;
     let ask = |epoch, ask| Request::Ask { partition, epoch: Some(epoch), ask };
     let request = ask(current, PartitionRequest::Produce(produce));
     let reply = nodes.client(1).request(&route.address, request).await.expect("it is answered");
@@ -239,8 +241,8 @@ async fn records_avoid_a_partition_without_a_leader_and_are_never_unknown_there(
     }
     // The later records share a batch, and their deadlines differ.
     let settings = ProducerSettings { timeout: Duration::from_millis(400), ..ProducerSettings::default() };
-    let (producer, mut sends) =
-        (Arc::new(Producer::new(partitions.clone(), "orders", settings)), JoinSet::new());
+    let producer = Arc::new(Producer::new(partitions.clone(), "orders", settings));
+    let mut sends = JoinSet::new();
     for number in 0..8 {
         let producer = producer.clone();
         sends.spawn(async move { producer.send_to(lost, record(number.to_string())).await });
@@ -277,7 +279,8 @@ async fn first_read_of_an_empty_partition_does_not_wait_for_memory() {
     let (nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", BUSY + 1)).await.expect("it is created");
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
-    let (share, mut held) = (partitions.memory_share(BUSY + 1), Vec::new());
+    let share = partitions.memory_share(BUSY + 1);
+    let mut held = Vec::new();
     let read = async |number| {
         let mut consumer = Consumer::new(partitions.clone(), "orders", number, StartAt::Earliest);
         let read = tokio::time::timeout(PATIENCE, consumer.next_in(&share, core::time::Duration::ZERO)).await;

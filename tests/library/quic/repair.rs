@@ -32,7 +32,8 @@ async fn found(configure: fn(&mut Config)) -> (TestCluster, Client) {
 
 /// Scrubs a node at full speed until it has repaired this many batches, and knows of no other damage.
 async fn until_repaired(cluster: &TestCluster, node: u64, batches: u64) {
-    let (client, address) = (external(cluster), &cluster.address(node));
+    let client = external(cluster);
+    let address = &cluster.address(node);
     cluster.node(node).handle().request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
     let health = async || client.health(address).await.expect("it runs").expect("this version");
     poll(health, |health| {
@@ -124,7 +125,8 @@ fn value(offset: u64) -> String {
 
 /// Overwrites the value of a record in the log of a running node.
 fn decay(folder: &Path, offset: u64) {
-    let (log, value) = (folder.join("log-0000000000000001"), value(offset));
+    let log = folder.join("log-0000000000000001");
+    let value = value(offset);
     let bytes = std::fs::read(&log).expect("the first segment");
     let at = bytes.windows(value.len()).position(|found| found == value.as_bytes()).expect("it is stored");
     let mut file = std::fs::File::options().write(true).open(log).expect("it can be written");
@@ -164,8 +166,8 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
         }
     }
 
-    let (mut consumer, mut values) =
-        (Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest), Vec::new());
+    let mut consumer = Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest);
+    let mut values = Vec::new();
     while values.len() < 10 {
         let next = tokio::time::timeout(LONG_PATIENCE, consumer.next()).await.expect("in time");
         values.extend(next.expect("a replica has it").into_iter().map(|consumed| consumed.record.value));

@@ -37,11 +37,14 @@ async fn manager_of(node: &RaftNode) -> Arc<PartitionManager> {
 async fn records_and_writes_in_flight_complete() {
     let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 6)).await.unwrap();
-    let (node, producer) = (nodes.take(1), Producer::new(partitions, "orders", ProducerSettings::default()));
-    let (producer, mut calls) = (Arc::new(producer), JoinSet::new());
+    let node = nodes.take(1);
+    let producer = Producer::new(partitions, "orders", ProducerSettings::default());
+    let producer = Arc::new(producer);
+    let mut calls = JoinSet::new();
     node.client().put("first", "").await.unwrap();
     for number in 0..100 {
-        let (producer, client) = (Arc::clone(&producer), node.client().clone());
+        let producer = Arc::clone(&producer);
+        let client = node.client().clone();
         calls.spawn(async move { _ = producer.send(record(number)).await.unwrap() });
         calls.spawn(async move { _ = client.put(number.to_string(), "").await.unwrap() });
     }
@@ -58,7 +61,9 @@ async fn lock_passes_on_if_its_guard_is_dropped_and_stays_if_it_is_held() {
     let (mut nodes, _) = cluster().await;
     let node = nodes.take(1);
     let lock = async |name| node.client().lock(name, HOUR).await.unwrap();
-    let (dropped, cancelled, held) = (lock("dropped").await, lock("cancelled").await, lock("held").await);
+    let dropped = lock("dropped").await;
+    let cancelled = lock("cancelled").await;
+    let held = lock("held").await;
     let lease = node.client().lease(HOUR).await.unwrap();
     std::mem::forget(lease.register("service", "").await.unwrap());
     let shared = lease.lock("of a lease that stays").await.unwrap();
@@ -115,17 +120,23 @@ async fn every_call_of_every_object_fails_at_once() {
     let (mut nodes, partitions) = cluster().await;
     partitions.create_topic(NewTopic::new("orders", 1)).await.unwrap();
     let node = Arc::new(nodes.take(1));
-    let (client, operator) = (node.client().with_prefix("shop/"), node.operator_client().await.unwrap());
-    let (session, lease) = (client.open_session(HOUR).await.unwrap(), client.lease(HOUR).await.unwrap());
-    let (guard, mut watch) =
-        (lease.lock("a").await.unwrap(), client.watch(Range::all(), None).await.unwrap());
+    let client = node.client().with_prefix("shop/");
+    let operator = node.operator_client().await.unwrap();
+    let session = client.open_session(HOUR).await.unwrap();
+    let lease = client.lease(HOUR).await.unwrap();
+    let guard = lease.lock("a").await.unwrap();
+    let mut watch = client.watch(Range::all(), None).await.unwrap();
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
     let consumer = || Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest);
     let join =
         async || GroupConsumer::join(partitions.clone(), "billing", "orders", GroupSettings::default()).await;
-    let (mut member, mut waiting_member) = (join().await.unwrap(), join().await.unwrap());
-    let (mut metadata_events, mut group_events) = (partitions.subscribe(), member.subscribe());
-    let (mut waiting_watch, mut waiting_consumer, waiter) = (watch.clone(), consumer(), lease.clone());
+    let mut member = join().await.unwrap();
+    let mut waiting_member = join().await.unwrap();
+    let mut metadata_events = partitions.subscribe();
+    let mut group_events = member.subscribe();
+    let mut waiting_watch = watch.clone();
+    let mut waiting_consumer = consumer();
+    let waiter = lease.clone();
     let mut waiting = JoinSet::new();
     waiting.spawn(async move {
         while waiting_watch.next().await.inspect_err(|it| assert_eq!(*it, Closed)).is_ok() {}
@@ -171,7 +182,8 @@ async fn every_call_of_every_object_fails_at_once() {
 async fn write_without_a_quorum_fails_with_a_known_outcome() {
     let (mut nodes, _) = cluster().await;
     let node = nodes.take(1);
-    let (client, guard) = (node.client().with_timeout(HOUR), node.client().lock("a", HOUR).await.unwrap());
+    let client = node.client().with_timeout(HOUR);
+    let guard = node.client().lock("a", HOUR).await.unwrap();
     for other in [2, 3] {
         nodes.stop(other).await.unwrap();
     }
@@ -219,15 +231,19 @@ async fn call_with_several_requests_completes_or_is_unknown() {
     }
 
     let operator = async || nodes.node(1).operator_client().await.unwrap();
-    let (first, second, newcomer) = (operator().await, operator().await, crate::support::node(4));
+    let first = operator().await;
+    let second = operator().await;
+    let newcomer = crate::support::node(4);
     let (token, ()) = tokio::join!(biased; first.create_token(1, HOUR), first.shutdown());
     let add = second.add_member(newcomer, free_address().to_string().parse().unwrap(), false);
     let (members, ()) = tokio::join!(biased; add, second.shutdown());
     assert_eq!(operator().await.tokens().await.unwrap()[0].id, token.unwrap().id());
     assert_eq!(members.unwrap().members.len(), 4);
 
-    let (client, other) = (operator().await, nodes.client(2));
-    let (own, others) = (client.lease(HOUR).await.unwrap(), other.lease(HOUR).await.unwrap());
+    let client = operator().await;
+    let other = nodes.client(2);
+    let own = client.lease(HOUR).await.unwrap();
+    let others = other.lease(HOUR).await.unwrap();
     let (guard, _stays) = tokio::try_join!(own.barrier("round", 2), others.barrier("round", 2)).unwrap();
     let (left, ()) = tokio::join!(biased; guard.leave(), client.shutdown());
     assert_matches!(left, Err(ClientError::Unknown(_)));
@@ -242,8 +258,8 @@ async fn shutdown_completes_the_positions_of_many_partitions() {
     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
     producer.send_to(0, record(1)).await.unwrap();
     let start = |number| RecordPosition::new(PartitionId { topic, number }, Offset::new(0));
-    let (all, stored): (Vec<_>, _) =
-        ((0..count).map(start).collect(), GroupPositions::new(partitions.clone(), "billing", "orders"));
+    let all: Vec<_> = (0..count).map(start).collect();
+    let stored = GroupPositions::new(partitions.clone(), "billing", "orders");
     for (stores, expected) in [(true, all.len()), (false, 0)] {
         let client = nodes.node(1).operator_client().await.unwrap();
         let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await.unwrap();
@@ -278,8 +294,8 @@ async fn release_is_retried_after_the_timeout_of_its_client() {
     let operator = nodes.node(1).operator_client().await.unwrap();
     operator.transfer_leadership(Some(crate::support::node(3))).await.unwrap();
     let hasty = operator.with_timeout(Duration::from_millis(100));
-    let (stays, ends) =
-        (insist(async || hasty.lease(HOUR).await).await, insist(async || hasty.lease(HOUR).await).await);
+    let stays = insist(async || hasty.lease(HOUR).await).await;
+    let ends = insist(async || hasty.lease(HOUR).await).await;
     let guard = insist(async || stays.lock("dropped").await).await;
     let held = Transaction::new().then(Operation::hold("ephemeral", ""));
     insist(async || ends.session().transact(&held).await).await;

@@ -81,7 +81,8 @@ async fn formed() -> TestCluster {
 async fn a_command_that_blocks_causes_no_election() {
     let nodes = formed().await;
     let term = async || nodes.node(1).status().await.unwrap().raft.unwrap().term;
-    let (before, count) = (term().await, nodes.client(1).typed::<Count>());
+    let before = term().await;
+    let count = nodes.client(1).typed::<Count>();
     let (answer, ()) = tokio::join!(count.apply(&Command::AddAfter(1)), async {
         // The node answers while its state machine has been blocked for longer than the longest election timeout.
         while nodes.node(1).health().await.unwrap().apply_lag <= Duration::from_secs(2) {}

@@ -96,7 +96,8 @@ pub fn issue_expired(authority: &Authority, folder: &Path) -> (PathBuf, PathBuf)
     params.not_before = rcgen::date_time_ymd(2020, 1, 1);
     params.not_after = rcgen::date_time_ymd(2020, 1, 2);
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
-    let (certificate, key_file) = (folder.join("old.pem"), folder.join("old.key"));
+    let certificate = folder.join("old.pem");
+    let key_file = folder.join("old.key");
     std::fs::write(&certificate, params.signed_by(&key, &issuer).expect("signed").pem()).expect("written");
     std::fs::write(&key_file, key.serialize_pem()).expect("written");
     (certificate, key_file)

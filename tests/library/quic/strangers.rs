@@ -42,8 +42,10 @@ struct Cluster {
 impl Cluster {
     async fn start(limits: ConnectionLimits) -> Cluster {
         let recorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
-        let (counts, guard) = (recorder.handle(), metrics::set_default_local_recorder(recorder));
-        let (mut nodes, gossip_address) = (prepare(builder(1)), free_address());
+        let counts = recorder.handle();
+        let guard = metrics::set_default_local_recorder(recorder);
+        let mut nodes = prepare(builder(1));
+        let gossip_address = free_address();
         let gossip = Gossip {
             cluster: "test".parse().expect("a sound name"),
             address: gossip_address,
@@ -128,7 +130,8 @@ impl Cluster {
 #[tokio::test]
 async fn unauthenticated_peers_are_rejected_and_counted_by_reason() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let (address, ours) = (cluster.address(), cluster.nodes.authority());
+    let address = cluster.address();
+    let ours = cluster.nodes.authority();
     // This client trusts our authority, but its certificate is from another one.
     let folder = tempfile::tempdir().expect("a folder");
     let identity = issue(ours, "test", Caller::Client).identity().clone();
@@ -298,7 +301,8 @@ async fn a_long_poll_does_not_block_other_requests_of_its_client() {
         client_of(&cluster.nodes, [1], &issue(cluster.nodes.authority(), "test", Caller::Operator));
     operator.raise_feature_level_to(FEATURE_LEVEL).await.expect("the only node supports it");
     cluster.goes_on().await;
-    let (address, after) = (cluster.nodes.address(1), LogIndex::new(u64::MAX));
+    let address = cluster.nodes.address(1);
+    let after = LogIndex::new(u64::MAX);
     tokio::select! {
         biased;
         news = cluster.client.request(&address, Request::FollowMetadata { after }) => {
@@ -386,7 +390,8 @@ async fn validated_address_that_stalls_handshakes_is_blocked_temporarily() {
     cluster.is_crowded_by(6).await;
     for _ in 0..4 {
         // The only packet that gets through asks for the proof.
-        let (stranger, half_deaf) = (cluster.stranger(Caller::Client), proxy(cluster.address(), 1).await);
+        let stranger = cluster.stranger(Caller::Client);
+        let half_deaf = proxy(cluster.address(), 1).await;
         tokio::spawn(async move { stranger.knock(half_deaf).await });
     }
     let refused = async {
@@ -410,7 +415,9 @@ async fn proxy(to: SocketAddr, packets_back: usize) -> SocketAddr {
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
     let address = socket.local_addr().expect("bound");
     tokio::spawn(async move {
-        let (mut buffer, mut speaker, mut left) = (vec![0; 2048], None, packets_back);
+        let mut buffer = vec![0; 2048];
+        let mut speaker = None;
+        let mut left = packets_back;
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
             if from != to {
                 speaker = Some(from);
@@ -433,7 +440,8 @@ async fn address_with_repeated_handshake_failures_is_blocked_temporarily() {
             // On a busy host, consecutive failures would be forgiven as fast as they occur.
             let mut burst = JoinSet::new();
             for _ in 0..30 {
-                let (nobody, address) = (Arc::clone(&nobody), cluster.address());
+                let nobody = Arc::clone(&nobody);
+                let address = cluster.address();
                 burst.spawn(async move { nobody.knock(address).await });
             }
             burst.join_all().await;
@@ -551,7 +559,8 @@ async fn certificates_are_reloaded_without_a_restart() {
 #[tokio::test]
 async fn invalid_credentials_do_not_replace_valid_ones() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let (new, folder) = (authority(), tempfile::tempdir().expect("a folder"));
+    let new = authority();
+    let folder = tempfile::tempdir().expect("a folder");
     cluster.nodes.authority().write(folder.path()).expect("written");
     let identity = Identity { caller: Caller::Node(node(1)), cluster: "test".parse().expect("a sound name") };
     let (certificate, key) = new.issue_files(&identity, folder.path(), "node").expect("issued");
@@ -566,7 +575,8 @@ async fn invalid_credentials_do_not_replace_valid_ones() {
 
 #[test]
 fn key_errors_do_not_leak_the_key() {
-    let (authority, folder) = (authority(), tempfile::tempdir().expect("a folder"));
+    let authority = authority();
+    let folder = tempfile::tempdir().expect("a folder");
     authority.write(folder.path()).expect("written");
     let identity = Identity { caller: Caller::Client, cluster: "test".parse().expect("a sound name") };
     let (certificate, key) = authority.issue_files(&identity, folder.path(), "client").expect("issued");

@@ -24,7 +24,8 @@ type Outcome = Result<(), Box<dyn Error>>;
 #[tokio::test]
 async fn lock_passes_on_when_its_holder_is_isolated() -> Outcome {
     let mut cluster = TestCluster::start(3, KeyValue::default).await?;
-    let (holder, operator) = (cluster.leader().await?, cluster.node(1).operator_client().await?);
+    let holder = cluster.leader().await?;
+    let operator = cluster.node(1).operator_client().await?;
     let other = holder % 3 + 1;
     let first = cluster.client(holder).lock("report", Duration::from_secs(2)).await?;
 
@@ -45,8 +46,8 @@ async fn lock_passes_on_when_its_holder_is_isolated() -> Outcome {
 #[tokio::test]
 async fn stop_releases_a_dropped_lock_and_crash_does_not() -> Outcome {
     let mut cluster = TestCluster::start(3, KeyValue::default).await?;
-    let (stopped, crashed) =
-        (cluster.client(1).lock("stopped", HOUR).await?, cluster.client(2).lock("crashed", HOUR).await?);
+    let stopped = cluster.client(1).lock("stopped", HOUR).await?;
+    let crashed = cluster.client(2).lock("crashed", HOUR).await?;
     let client = cluster.client(2).clone();
     drop(crashed);
     cluster.crash(2).await?;
@@ -87,7 +88,8 @@ async fn keys_and_topics_survive_a_crash_of_all_nodes() -> Outcome {
 #[tokio::test]
 async fn node_that_an_application_owns_is_stopped_crashed_and_restarted() -> Outcome {
     let mut cluster = TestCluster::start(3, KeyValue::default).await?;
-    let (first, second) = (cluster.take(1), cluster.take(2));
+    let first = cluster.take(1);
+    let second = cluster.take(2);
     let operators = [first.operator_client().await?, second.operator_client().await?];
     cluster.restart(1).await?;
     first.stopped().await?;

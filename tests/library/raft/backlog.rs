@@ -49,7 +49,8 @@ fn lagging_follower_catches_up_in_bounded_steps() {
     let hint = BIRTH;
     let refused = Body::AppendRejected { index: LogIndex::new(last.value() - 1), hint, commit: BIRTH.index };
     leader.receive(3, 2, refused);
-    let (mut under_way, mut acknowledged) = (VecDeque::new(), BIRTH.index);
+    let mut under_way = VecDeque::new();
+    let mut acknowledged = BIRTH.index;
     while acknowledged < last {
         let sent = leader.take_sent();
         let count = entries(&sent);
@@ -66,7 +67,8 @@ fn lagging_follower_catches_up_in_bounded_steps() {
 #[test]
 fn starting_node_delivers_committed_entries_in_chunks_and_is_due_immediately() {
     let mut raft: Raft = raft(1, with_log(3, 1, LENGTH + 1, log()), Flow::default());
-    let (mut applied, mut steps) = (1, 0);
+    let mut applied = 1;
+    let mut steps = 0;
     while applied < LENGTH + 1 {
         let mut now = 0;
         for output in drain(&mut raft) {

@@ -220,7 +220,8 @@ fn election_timeouts_are_drawn_from_the_seed_in_the_configured_range() {
             Instant::ORIGIN,
         )
         .unwrap();
-        let (mut last, mut drawn) = (Instant::ORIGIN, Vec::new());
+        let mut last = Instant::ORIGIN;
+        let mut drawn = Vec::new();
         for _ in 0..50 {
             let deadline = raft.deadline().unwrap();
             let waited = deadline.saturating_since(last);

@@ -251,7 +251,8 @@ fn copy_ends_under_writes_and_is_not_repeated_after_a_restart_or_a_new_leader() 
     for key in 0..50 {
         nodes.put(key, 16 * VALUE_BYTES);
     }
-    let ([follower, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    let [follower, other] = nodes.followers();
+    let leader = nodes.cluster.leader();
     drop(nodes.cluster.stop(follower));
     nodes.start(follower, "empty").unwrap();
     for key in 100..115 {
@@ -281,7 +282,8 @@ fn node_without_its_state_votes_but_does_not_lead() {
     for key in 0..25 {
         nodes.put(key, VALUE_BYTES);
     }
-    let ([follower, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    let [follower, other] = nodes.followers();
+    let leader = nodes.cluster.leader();
     drop([follower, leader].map(|node| nodes.cluster.stop(node)));
     nodes.start(follower, "empty").unwrap();
     nodes.cluster.pass(30 * SECOND);
@@ -292,7 +294,8 @@ fn node_without_its_state_votes_but_does_not_lead() {
 #[test]
 fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
     let mut nodes = Nodes::form(3, 0);
-    let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    let [fetching, other] = nodes.followers();
+    let leader = nodes.cluster.leader();
     drop(nodes.cluster.stop(fetching));
     for key in 0..25 {
         nodes.put(key, 16 * VALUE_BYTES);
@@ -314,7 +317,8 @@ fn majority_commits_although_only_its_fetching_node_knows_the_commit_index() {
 #[test]
 fn majority_commits_although_the_copy_of_its_fetching_node_is_ahead_of_the_new_leader() {
     let mut nodes = Nodes::form(3, 0);
-    let ([fetching, other], leader) = (nodes.followers(), nodes.cluster.leader());
+    let [fetching, other] = nodes.followers();
+    let leader = nodes.cluster.leader();
     drop(nodes.cluster.stop(fetching));
     for key in 0..25 {
         nodes.put(key, 16 * VALUE_BYTES);
@@ -479,7 +483,8 @@ fn driver_that_does_not_offload_halts_with_the_reason() {
 /// The example has written the backup, after `put tea green` and `add cups 2`.
 #[test]
 fn backup_of_format_2_is_restored_and_needs_its_database() {
-    let (folder, owner) = (TempDir::new().unwrap(), Owner { cluster: "prod".parse().unwrap(), node: id(1) });
+    let folder = TempDir::new().unwrap();
+    let owner = Owner { cluster: "prod".parse().unwrap(), node: id(1) };
     let open = || {
         SegmentStorage::open(SystemFolder::claim(&folder.path().join("data")).unwrap(), &owner, 1).unwrap()
     };

@@ -95,7 +95,9 @@ fn backup_of_a_lagging_node_has_its_last_whole_state() {
         SegmentStorage::open(SystemFolder::claim(&nodes.folder.path().join(name)).unwrap(), &owner, 1)
             .unwrap()
     };
-    let (mut old, mut new, mut file) = (open("old log"), open("new log"), Vec::new());
+    let mut old = open("old log");
+    let mut new = open("new log");
+    let mut file = Vec::new();
     let durable = nodes.cluster.disk(survivor).durable.clone();
     let mut batch = Durable::founding_record(id(survivor));
     batch.standing = Some(durable.standing);

@@ -141,9 +141,11 @@ async fn backup_moves_a_state_to_disk_with_its_keys_topics_and_policy() {
         cluster.client(1).typed::<Sum>().apply(&1).await.unwrap();
     }
     cluster.stop(1).await.unwrap();
-    let (owner, data) = (Owner { cluster: "test".parse().unwrap(), node: id(1) }, cluster.data_dir(1));
+    let owner = Owner { cluster: "test".parse().unwrap(), node: id(1) };
+    let data = cluster.data_dir(1);
     let log = |data: &Path| SegmentStorage::open(SystemFolder::claim(data).unwrap(), &owner, 1).unwrap();
-    let (mut file, folder) = (Vec::new(), Arc::new(TempDir::new().unwrap()));
+    let mut file = Vec::new();
+    let folder = Arc::new(TempDir::new().unwrap());
     back_up(&mut log(&data), &owner, &mut file).unwrap();
     std::fs::remove_dir_all(&data).unwrap();
 

@@ -19,7 +19,8 @@ fn assert_shows(view: &dyn View, values: &BTreeMap<u8, Vec<u8>>) {
         );
         let from_key = || values.range(key..).map(|(key, value)| (u64::from(*key), value.clone()));
         assert_eq!(view.journal(key.into()).unwrap(), from_key().next());
-        let (mut rows, after) = (Vec::new(), key.checked_sub(1));
+        let mut rows = Vec::new();
+        let after = key.checked_sub(1);
         let mut visit = |key: &[u8], value: &[u8]| {
             rows.push((u64::from(key[0]), value.to_vec()));
             rows.len() < 3
@@ -33,9 +34,11 @@ fn assert_shows(view: &dyn View, values: &BTreeMap<u8, Vec<u8>>) {
 fn views_merge_the_commits_in_memory_with_those_in_redb() {
     let mut store =
         Store::new(redb::Builder::new().create_with_backend(InMemoryBackend::new()).unwrap()).unwrap();
-    let (mut random, mut values) = (Seed::new(1).stream("changes", 0), BTreeMap::new());
+    let mut random = Seed::new(1).stream("changes", 0);
+    let mut values = BTreeMap::new();
     for step in 0..=u8::MAX {
-        let (old_view, old_values) = (store.view().unwrap(), values.clone());
+        let old_view = store.view().unwrap();
+        let old_values = values.clone();
         if random.chance(1, 40) {
             store.clear().unwrap();
             values.clear();

@@ -105,7 +105,8 @@ fn backup_of_a_store_that_lists_no_batches_restores_a_half_trimmed_one() {
 
 #[test]
 fn restored_node_is_the_only_member_and_has_all_data() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
     fill(from.path());
     let (file, contents) = backed_up(from.path());
     let bytes: usize = (0..20).map(|number| batch(number * 10, 10).records.len()).sum();
@@ -124,7 +125,8 @@ fn restored_node_is_the_only_member_and_has_all_data() {
     let log = durable.logs.get(partition()).unwrap();
     let ends = (log.start(), log.end(), log.high_watermark());
     assert_eq!(ends, (Offset::new(5), Offset::new(200), Offset::new(180)));
-    let (mut from, until) = (Offset::new(5), Offset::new(200));
+    let mut from = Offset::new(5);
+    let until = Offset::new(200);
     let mut batches = Vec::new();
     while from < until {
         let read = Read { partition: partition(), from, until, bytes: usize::MAX };
@@ -140,7 +142,8 @@ fn backup_leaves_out_tombstones() {
     fill(folder.path());
     let (_, before) = backed_up(folder.path());
     {
-        let (mut storage, number) = (open(folder.path()), partition().number | 1 << 31);
+        let mut storage = open(folder.path());
+        let number = partition().number | 1 << 31;
         storage.recover().unwrap();
         let tombstone =
             Change { partition: PartitionId { number, ..partition() }, what: What::Append(batch(0, 5)) };
@@ -232,7 +235,8 @@ fn backup_is_restored_to_any_valid_data_directory() {
 #[test]
 fn partial_restore_does_not_start_and_can_be_retried() {
     let places = tempfile::tempdir().unwrap();
-    let (from, to) = (places.path().join("from"), places.path().join("to"));
+    let from = places.path().join("from");
+    let to = places.path().join("to");
     fill(&from);
     let (file, _) = backed_up(&from);
     fill(&to);
@@ -247,7 +251,8 @@ fn partial_restore_does_not_start_and_can_be_retried() {
 #[test]
 fn failed_restore_does_not_start_and_can_be_retried() {
     let places = tempfile::tempdir().unwrap();
-    let (from, to) = (places.path().join("from"), places.path().join("to"));
+    let from = places.path().join("from");
+    let to = places.path().join("to");
     fill(&from);
     let (file, _) = backed_up(&from);
     let failed = restore_in_place(&file[..file.len() - 20], &to).unwrap_err();
@@ -273,7 +278,8 @@ fn restore_to_a_full_disk_leaves_its_marker() {
 #[test]
 fn node_file_does_not_start_after_a_failed_restore_until_it_is_abandoned() {
     let place = tempfile::tempdir().unwrap();
-    let (folder, cluster) = (NodeFolder::open(place.path().join("node")).unwrap(), owner(1).cluster);
+    let folder = NodeFolder::open(place.path().join("node")).unwrap();
+    let cluster = owner(1).cluster;
     folder.found(&cluster, &"127.0.0.1:9093".parse().unwrap(), &NodeOptions::default()).unwrap();
     let file = NodeFile::read(&folder.file()).unwrap();
     file.restore(KeyValue::default(), &place.path().join("missing")).unwrap_err();
@@ -286,7 +292,8 @@ fn node_file_does_not_start_after_a_failed_restore_until_it_is_abandoned() {
 #[test]
 fn backup_file_appears_only_when_it_is_complete() {
     let places = tempfile::tempdir().unwrap();
-    let (data, out) = (places.path().join("data"), places.path().join("backup"));
+    let data = places.path().join("data");
+    let out = places.path().join("backup");
     fill(&data);
     let names = || {
         let names = std::fs::read_dir(places.path()).unwrap();
@@ -307,7 +314,8 @@ fn backup_file_appears_only_when_it_is_complete() {
 #[test]
 fn two_backups_never_write_the_same_file() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, out) = (folder.path().join("data"), folder.path().join("out"));
+    let data = folder.path().join("data");
+    let out = folder.path().join("out");
     fill(&data);
     std::fs::write(folder.path().join("out.unfinished"), "left by a killed backup").unwrap();
     let mut first = BackupFile::create(&out).unwrap();

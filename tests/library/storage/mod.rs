@@ -440,7 +440,8 @@ fn corrupt_file_is_rejected_or_yields_an_earlier_valid_state() {
     let path = folder.path().join("node.redb");
     let sound = std::fs::read(&path).unwrap();
     let used: Vec<usize> = (0..sound.len()).filter(|place| sound[*place] != 0).collect();
-    let (mut refused, mut read) = (0, 0);
+    let mut refused = 0;
+    let mut read = 0;
     for seed in 0..400 {
         let mut fate = rivven_cluster::rng::Seed::new(seed).stream("rot", 0);
         let mut rotten = sound.clone();
@@ -497,7 +498,8 @@ impl Storage for Slow {
 /// Four hundred consumers start reading at the beginning of their partitions.
 #[tokio::test]
 async fn a_batch_waits_for_one_read_at_most_and_a_read_for_one_batch() {
-    let ((turn, turns), (done, said)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
+    let (turn, turns) = std::sync::mpsc::channel();
+    let (done, said) = std::sync::mpsc::channel();
     let mut disk = ThreadDisk::start(Slow { turns, done }).unwrap();
     let read = |number| Read {
         partition: PartitionId { topic: TopicId::new(1), number },

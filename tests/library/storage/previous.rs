@@ -121,8 +121,10 @@ fn corrupt_directory_of_an_earlier_build_is_kept_until_verification_is_requested
 
 #[test]
 fn damaged_records_of_an_earlier_build_are_found_and_repaired() {
-    let (copy, folder) = (copied_from("tests/previous/three-writes", |_| ()), with_damaged(b"water"));
-    let (mut sound, mut storage) = (open(copy.path()).unwrap(), resume(folder.path()).unwrap());
+    let copy = copied_from("tests/previous/three-writes", |_| ());
+    let folder = with_damaged(b"water");
+    let mut sound = open(copy.path()).unwrap();
+    let mut storage = resume(folder.path()).unwrap();
     let UpkeepResult::Scrubbed(found) = storage.upkeep(&Upkeep::Scrub).unwrap() else { panic!("declined") };
     let [(partition, offsets)] = &found.damaged[..] else { panic!("{found:?}") };
     let read = Read { partition: *partition, from: offsets.start, until: offsets.end, bytes: usize::MAX };

@@ -63,7 +63,8 @@ fn is_whole(storage: &mut impl Storage, durable: &Durable) {
     let topics: Vec<&str> = ledger.metadata().topics().map(|(_, topic)| topic.spec.name.as_str()).collect();
     assert_eq!(topics, ["orders"]);
 
-    let (mut map, mut expected) = (KeyValue::default(), KeyValue::default());
+    let mut map = KeyValue::default();
+    let mut expected = KeyValue::default();
     map.restore(state).unwrap();
     for (_, command) in
         durable.entries.iter().filter_map(Entry::command).filter_map(|entry| command_in(entry))

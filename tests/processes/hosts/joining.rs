@@ -68,14 +68,16 @@ fn cluster_survives_bootstrap_join_disk_loss_and_removal_across_hosts() {
 #[test]
 fn invalid_token_is_rejected_with_a_reason_and_counted() {
     let Some(lab) = Lab::open() else { return };
-    let ((first, _), (_stranger, of_stranger)) = (founder(&lab, 1), founder(&lab, 2));
+    let (first, _) = founder(&lab, 1);
+    let (_stranger, of_stranger) = founder(&lab, 2);
     let create =
         |options: &str| until("a token is created", || first.exec(&format!("token create {options}")).ok());
     let [expired, revoked, used] = ["--ttl 1s", "", ""].map(create);
     first.exec(&format!("token revoke {revoked}")).expect("it exists");
 
     // The key of the authority is on no node. The second attempt takes no second use.
-    let (newcomer, join) = (lab.host(3, 13), format!("join node1:9093 --token {used}"));
+    let newcomer = lab.host(3, 13);
+    let join = format!("join node1:9093 --token {used}");
     fs::create_dir(first.volume().join("spare")).expect("a writable folder");
     fs::rename(first.volume().join("rivven/authority"), first.volume().join("spare/authority"))
         .expect("it is there");

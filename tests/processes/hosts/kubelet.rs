@@ -81,7 +81,8 @@ impl Kubelet {
     /// Starts a pod at a new address, with the volume of its ordinal.
     fn start(&mut self, ordinal: u8) {
         self.last_address += 1;
-        let (mut pod, name) = (self.lab.host(ordinal, self.last_address), format!("rivven-{ordinal}"));
+        let mut pod = self.lab.host(ordinal, self.last_address);
+        let name = format!("rivven-{ordinal}");
         self.lab.names.set(&format!("{name}.rivven.shop.svc"), &[self.last_address]);
         let all = self.pods.values().map(|(_, address)| *address).chain([self.last_address]);
         self.lab.names.set("rivven", &Vec::from_iter(all));

@@ -109,7 +109,8 @@ impl Lab {
     /// Connects a machine with this address to the switch.
     pub fn host(&self, number: u8, last_byte: u8) -> Host {
         let machine = Machine::start().expect("the switch could be started");
-        let (switch, host) = (self.switch.0.id(), machine.0.id());
+        let switch = self.switch.0.id();
+        let host = machine.0.id();
         let made = Command::new("ip")
             .args(["link", "add", "up0", "netns", &host.to_string(), "type", "veth"])
             .args(["peer", "name", &format!("port{last_byte}"), "netns", &switch.to_string()])

@@ -122,7 +122,8 @@ fn ca_is_rotated_while_the_nodes_run() {
         host.start(true);
     }
     hosts[0].leader();
-    let (live, new) = (lab.folder.path().join("certs"), lab.folder.path().join("new"));
+    let live = lab.folder.path().join("certs");
+    let new = lab.folder.path().join("new");
     let out = new.display().to_string();
     let made = std::process::Command::new(PROGRAM)
         .args(["certs", "--cluster", "demo", "--nodes", "1,2,3", "--out", &out])
@@ -167,7 +168,8 @@ fn nodes_keep_running_while_external_dependencies_hang() {
     }
     hosts[0].leader();
     // The commands read the same files, so they use a copy.
-    let (live, copied) = (lab.folder.path().join("certs"), lab.folder.path().join("copy"));
+    let live = lab.folder.path().join("certs");
+    let copied = lab.folder.path().join("copy");
     copy(&live, &copied);
     std::fs::remove_file(live.join("ca.pem")).expect("a writable folder");
     hosts[0].shell(&format!("mkfifo {}", live.join("ca.pem").display()));

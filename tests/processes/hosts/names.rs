@@ -57,7 +57,8 @@ const IPV4: [u8; 2] = [0, 1];
 
 /// Answers a message with one question.
 fn answer(question: &[u8], names: &Names) -> Option<Vec<u8>> {
-    let (mut labels, mut at) = (Vec::new(), HEADER);
+    let mut labels = Vec::new();
+    let mut at = HEADER;
     loop {
         let length = usize::from(*question.get(at)?);
         at += 1;

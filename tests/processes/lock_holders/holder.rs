@@ -103,7 +103,8 @@ impl Holder {
     /// Runs the program until the process is killed. As the program that a script starts, adds one to the counter.
     pub async fn run(&self) {
         if let Ok(token) = std::env::var("RIVVEN_FENCING_TOKEN") {
-            let (counter, token) = (Counter::new(&self.folder), token.parse().unwrap());
+            let counter = Counter::new(&self.folder);
+            let token = token.parse().unwrap();
             let mut choices = environment().entropy.stream("work", 0);
             if let Some(value) = counter.read(self.number, token) {
                 sleep(Duration::from_millis(choices.between(0, 50))).await;

@@ -111,7 +111,8 @@ impl World {
         sleep(Duration::from_millis(self.choices.between(0, 300))).await;
         let last = self.last_accepted();
         let disturbed = self.holders.get_mut(&victim(last, &mut self.choices)).unwrap();
-        let (is_script, locker) = (disturbed.0.script.is_some(), disturbed.0.locker(&disturbed.1));
+        let is_script = disturbed.0.script.is_some();
+        let locker = disturbed.0.locker(&disturbed.1);
         match what {
             // The script goes on, and starts `lock` again.
             Disturbance::Kill if is_script => {

@@ -59,9 +59,11 @@ fn fill(nodes: &Nodes, topic: &str) -> Vec<String> {
 fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_join() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
-    let (kept, _) = (fill(&nodes, "kept"), fill(&nodes, "deleted"));
+    let kept = fill(&nodes, "kept");
+    let _ = fill(&nodes, "deleted");
     nodes.shown(&["kv", "put", "tea", "green"], 1);
-    let (config, file) = (nodes.config(1), nodes.path("backup"));
+    let config = nodes.config(1);
+    let file = nodes.path("backup");
     for holder in ["client", "node-4"] {
         let refused =
             fails(&["backup", "--config", &config, "--operator", &nodes.path(holder), "--out", &file]);
@@ -71,7 +73,8 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
 
     let mut backup = Command::new(PROGRAM);
     backup.args(["backup", "--config", &config, "--out", "-"]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (mut backup, mut begin) = (backup.spawn().expect("the program runs"), vec![0; 500_000]);
+    let mut backup = backup.spawn().expect("the program runs");
+    let mut begin = vec![0; 500_000];
     backup.stdout.as_mut().expect("a pipe").read_exact(&mut begin).expect("it writes");
     nodes.shown(&["topic", "delete", "deleted"], 1);
     nodes.shown(&["kv", "put", "tea", "black"], 1);
@@ -87,14 +90,17 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
         nodes.kill(node);
     }
 
-    let (first, second, authority) = (nodes.path("first"), nodes.path("second"), nodes.path(""));
+    let first = nodes.path("first");
+    let second = nodes.path("second");
+    let authority = nodes.path("");
     let restore =
         ["restore", "--folder", &first, "--from", &file, "--unsafe", "--yes", "--address", &nodes.address(4)];
     assert!(fails(&restore).contains("--authority"));
     let restore = [&restore[..], &["--authority", &authority]].concat();
     assert!(succeeds(&restore).contains("24 complete, 0 incomplete, 0 missing"));
     assert!(fails(&restore).contains("is not empty"));
-    let (file, budget) = (format!("{first}/node.yaml"), "  memory_bytes: 268435456\n");
+    let file = format!("{first}/node.yaml");
+    let budget = "  memory_bytes: 268435456\n";
     fs::write(&file, fs::read_to_string(&file).expect("a file") + budget).expect("it is ours");
     nodes.run_in(&first, 4);
     assert!(nodes.lines("kept", 4) == kept);
@@ -106,7 +112,8 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     );
 
     let token = succeeds(&["token", "create", "--uses", "2", "--config", &file]);
-    let (member, own) = (nodes.address(4), nodes.address(2));
+    let member = nodes.address(4);
+    let own = nodes.address(2);
     let config = format!("{second}/node.yaml");
     let joined =
         succeeds(&["join", &member, "--token", token.trim(), "--address", &own, "--config", &config]);
@@ -117,7 +124,8 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(2));
 
     // The former host of the restored node still has its files.
-    let (former, own) = (nodes.path("former"), nodes.address(3));
+    let former = nodes.path("former");
+    let own = nodes.address(3);
     fs::create_dir(&former).expect("it is ours");
     for name in ["ca.pem", "node.pem", "node.key", "enrolled"] {
         fs::copy(format!("{first}/{name}"), format!("{former}/{name}")).expect("a file");
@@ -143,7 +151,8 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
     );
     nodes.kill(1);
     nodes.shown(&["kv", "put", "tea", "black"], 2);
-    let (config, directory) = (nodes.config(1), nodes.folder.path().to_owned());
+    let config = nodes.config(1);
+    let directory = nodes.folder.path().to_owned();
     let back_up = |timeout: &str| {
         let output = rivven(&["backup", "--config", &config, "--out", "-", "--timeout", timeout]);
         assert!(output.status.success(), "{}", text(&output.stderr));
@@ -179,7 +188,8 @@ fn stopped_node_is_saved_only_if_its_cluster_is_unavailable_and_with_a_warning()
 #[test]
 fn backup_of_a_cluster_is_restored_in_the_directory_of_any_member() {
     let mut nodes = Nodes::prepare("");
-    let (folders, backup) = ([nodes.path("first"), nodes.path("second")], nodes.path("backup"));
+    let folders = [nodes.path("first"), nodes.path("second")];
+    let backup = nodes.path("backup");
     let made =
         succeeds(&["init", "--cluster", "prod", "--address", &nodes.address(1), "--folder", &folders[0]]);
     let token = made.split_whitespace().skip_while(|word| *word != "--token").nth(1).expect("a token");

@@ -89,7 +89,8 @@ fn each_unwritten_line_is_reported_and_a_closed_pipe_is_not_an_error() {
         .stderr(Stdio::piped())
         .output()
         .expect("bash runs");
-    let (said, complaints) = (text(&output.stdout), text(&output.stderr));
+    let said = text(&output.stdout);
+    let complaints = text(&output.stderr);
     assert!(complaints.contains("line 3: ") && complaints.contains("1 of 4 lines"), "{complaints}");
     assert!(said.contains("3 records are written") && said.contains("exit code 1"), "{said}");
     assert!(said.contains("351  \\r  \\n   l   a   s   t"), "{said}");

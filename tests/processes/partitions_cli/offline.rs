@@ -16,7 +16,8 @@ impl Nodes {
 
     /// Backs up the data directory of a stopped node, even if its cluster has a quorum.
     pub fn back_up_data(&self, node: u64, out: &str) -> Output {
-        let (data, node) = (self.data(node).display().to_string(), node.to_string());
+        let data = self.data(node).display().to_string();
+        let node = node.to_string();
         rivven(&["backup", "--data-dir", &data, "--cluster", "prod", "--node", &node, "--out", out])
     }
 
@@ -74,7 +75,8 @@ fn damage_is_named(nodes: &Nodes) {
 fn backup_is_verified(file: &str) {
     let told = succeeded(&rivven(&["verify", "--from", file]));
     assert!(told.starts_with("no damage found: cluster prod") && told.contains("2 complete"), "{told}");
-    let (intact, copy) = (std::fs::read(file).expect("a file"), format!("{file}.copy"));
+    let intact = std::fs::read(file).expect("a file");
+    let copy = format!("{file}.copy");
     let mut flipped = intact.clone();
     flipped[intact.len() - 40] ^= 1;
     for damaged in [&flipped[..], &intact[..intact.len() - 1]] {

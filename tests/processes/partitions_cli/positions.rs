@@ -22,8 +22,8 @@ fn consume(nodes: &Nodes, options: &[&str]) -> Vec<u32> {
 /// Damages the write with record 12, and starts again from what is left before it.
 fn salvage(nodes: &mut Nodes) {
     nodes.kill(1);
-    let (segment, backup) =
-        (nodes.data(1).join("log-0000000000000001"), format!("{}.backup", nodes.config(1)));
+    let segment = nodes.data(1).join("log-0000000000000001");
+    let backup = format!("{}.backup", nodes.config(1));
     let mut bytes = fs::read(&segment).expect("a segment");
     let at = bytes.windows(9).position(|found| found == b"record 12").expect("it is written");
     bytes[at..at + 9].fill(0);
@@ -100,7 +100,8 @@ fn count_stops_at_a_stored_position_that_no_other_cluster_accepts() {
         produce(&nodes, 0..10);
         nodes
     };
-    let (nodes, other) = (start(), start());
+    let nodes = start();
+    let other = start();
     let [target, link] = ["target", "link"].map(|name| format!("{}.{name}", nodes.config(1)));
     fs::write(&target, "").expect("it is ours");
     std::os::unix::fs::symlink(&target, &link).expect("it is ours");
@@ -132,7 +133,8 @@ fn deleted_records_stop_only_those_who_have_not_read_them() {
     let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
     nodes.run_with_peers(1, &[]);
     nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
-    let (config, file) = (nodes.config(1), format!("{}.position", nodes.config(1)));
+    let config = nodes.config(1);
+    let file = format!("{}.position", nodes.config(1));
     let lose_the_first_of = |partition: &str| {
         for line in ["record 0\n", "record 1\n"] {
             fed(&["produce", "orders", "--partition", partition, "--config", &config], line);

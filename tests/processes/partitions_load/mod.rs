@@ -88,7 +88,8 @@ async fn produce(
             let partition = u32::try_from(sent % u64::from(PARTITIONS)).expect("a partition");
             let value = Bytes::from(format!("{number}/{sent:08}"));
             sent += 1;
-            let (producer, fates) = (producer.clone(), fates.clone());
+            let producer = producer.clone();
+            let fates = fates.clone();
             batch.spawn(async move {
                 let record = Record { key: None, value: value.clone() };
                 let written = producer.send_to(partition, record).await;
@@ -156,7 +157,8 @@ fn until_described(nodes: &Nodes, by: u64, what: &str, wanted: impl Fn([usize; 4
         let partitions = topic["partitions"].as_array().cloned().unwrap_or_default();
         let leads = |node: u64| partitions.iter().filter(|partition| partition["leader"] == node).count();
         let in_sync = partitions.iter().filter_map(|partition| partition["in_sync"].as_array());
-        let (leads, in_sync) = ([1, 2, 3, 4].map(leads), in_sync.map(Vec::len).sum());
+        let leads = [1, 2, 3, 4].map(leads);
+        let in_sync = in_sync.map(Vec::len).sum();
         if wanted(leads, in_sync, &topic) {
             return;
         }
@@ -207,7 +209,8 @@ impl Load {
             producers.spawn_on(work, runtime.handle());
         }
         let gaps = Arc::new(Mutex::new(Gaps::default()));
-        let (seen, watched) = (gaps.clone(), manager.clone());
+        let seen = gaps.clone();
+        let watched = manager.clone();
         let mut news = manager.subscribe();
         runtime.spawn(async move {
             loop {

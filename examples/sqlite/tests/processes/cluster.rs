@@ -68,7 +68,8 @@ impl Cluster {
     }
 
     fn configure(&self, node: u64) -> Result<()> {
-        let (directory, address) = (self.directory(node), &self.addresses[&node]);
+        let directory = self.directory(node);
+        let address = &self.addresses[&node];
         fs::create_dir(&directory)?;
         self.authority.issue_files(
             &identity(Caller::Node(NodeId::new(node).ok_or("no ID")?))?,
@@ -121,8 +122,9 @@ impl Cluster {
     }
 
     pub async fn wait_until(&mut self, node: u64, holds: impl Fn(&Health) -> bool) -> Result<Health> {
-        let (client, began, mut polls) =
-            (self.client(&[node])?, Instant::now(), interval(Duration::from_millis(20)));
+        let client = self.client(&[node])?;
+        let began = Instant::now();
+        let mut polls = interval(Duration::from_millis(20));
         loop {
             self.check_running(node)?;
             match timeout(Duration::from_millis(500), client.health(&self.addresses[&node])).await {
@@ -177,15 +179,17 @@ pub struct Tally {
 impl Tellers {
     /// Starts clients that each send a command in every `period`, or as fast as they can.
     pub async fn start(client: &Client, count: u64, period: Option<Duration>) -> Result<Tellers> {
-        let (mut tellers, mut sessions) =
-            (Tellers { tasks: JoinSet::new(), stops: Arc::default() }, Vec::new());
+        let mut tellers = Tellers { tasks: JoinSet::new(), stops: Arc::default() };
+        let mut sessions = Vec::new();
         for _ in 0..count {
             sessions.push(client.open_session(PATIENCE).await?);
         }
         for (number, session) in (0..).zip(sessions) {
-            let (stops, mut choices) = (Arc::clone(&tellers.stops), Seed::new(number).stream("transfers", 0));
+            let stops = Arc::clone(&tellers.stops);
+            let mut choices = Seed::new(number).stream("transfers", 0);
             tellers.tasks.spawn(async move {
-                let (mut tally, mut ticks) = (Tally::default(), period.map(interval));
+                let mut tally = Tally::default();
+                let mut ticks = period.map(interval);
                 while !stops.load(Ordering::Relaxed) {
                     let began = Instant::now();
                     let outcome = session.database::<Sql>().apply(&draw_transfer(&mut choices)).await?;

@@ -24,11 +24,13 @@ static PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 #[tokio::test]
 async fn bank_keeps_its_sum_through_fifty_rounds_of_sigkill() -> DatabaseResult<()> {
     let _ports = PORTS.lock().await;
-    let (mut cluster, mut choices) = (Cluster::start(1).await?, Seed::new(1).stream("kills", 0));
+    let mut cluster = Cluster::start(1).await?;
+    let mut choices = Seed::new(1).stream("kills", 0);
     let client = cluster.client(&[1, 2, 3])?;
     let tellers = Tellers::start(&client, 16, Some(Duration::from_millis(20))).await?;
     for round in 1..=50 {
-        let (schema, node) = (if round < 10 { 1 } else { 2 }, 1 + choices.below(3));
+        let schema = if round < 10 { 1 } else { 2 };
+        let node = 1 + choices.below(3);
         let victims = if round % 7 == 0 { 1..=3 } else { node..=node };
         victims.clone().try_for_each(|node| cluster.kill(node))?;
         if round > 15 && round % 7 == 3 {

@@ -130,8 +130,8 @@ impl Vfs for Simulated {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.folder.create(name),
             opened => opened,
         };
-        let (id, syncs_directory) =
-            (NEXT_ID.fetch_add(1, Ordering::Relaxed), options.kind() != OpenKind::MainDb);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let syncs_directory = options.kind() != OpenKind::MainDb;
         Ok(Handle { id, disk, file: file.map_err(code)?, syncs_directory, mapped: Vec::new() })
     }
 

@@ -68,7 +68,8 @@ impl Hunter<'_> {
 
     /// Runs new seeds.
     pub(super) fn search(&self, mutant: &Mutant) -> Result<HuntResult, String> {
-        let (mut command, Arguments { from, seeds, runs, .. }) = (self.with(mutant), self.arguments);
+        let mut command = self.with(mutant);
+        let Arguments { from, seeds, runs, .. } = self.arguments;
         if !mutant.is_of_cluster() {
             return self.run(command, 1, seeds.saturating_mul(COMPONENT_SEEDS));
         }
@@ -118,7 +119,8 @@ impl Hunter<'_> {
         command.args([format!("--from={from}"), format!("--seeds={seeds}")]);
         let failed = |error: std::io::Error| format!("cannot run {}: {error}", self.simulator.display());
         let mut child = command.stdout(Stdio::piped()).spawn().map_err(failed)?;
-        let (started, limit) = (Instant::now(), self.arguments.minutes);
+        let started = Instant::now();
+        let limit = self.arguments.minutes;
         // The output of a hunt fits into the pipe, so the child never waits for a reader.
         while child.try_wait().map_err(failed)?.is_none() {
             if started.elapsed() > limit {

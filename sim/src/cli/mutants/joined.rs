@@ -28,7 +28,8 @@ pub const VARIABLE: &str = "RIVVEN_MUTANT";
 pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
     let mut bodies: BTreeMap<usize, (Range<usize>, Vec<&Mutant>)> = BTreeMap::new();
     for mutant in mutants {
-        let (range, file) = (mutant.place_in(text)?, mutant.file.display());
+        let range = mutant.place_in(text)?;
+        let file = mutant.file.display();
         let tokens: TokenStream = text.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
         let Some(body) = body_around(tokens, &range).or(mutant.expression.then_some(range)) else {
             return Err(format!(
@@ -38,7 +39,8 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
         };
         bodies.entry(body.start).or_insert((body, Vec::new())).1.push(mutant);
     }
-    let (mut joined, mut copied) = (String::new(), 0);
+    let mut joined = String::new();
+    let mut copied = 0;
     for (body, mutants) in bodies.into_values() {
         let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
         joined += &text[copied..body.start];
@@ -49,7 +51,8 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
         joined += "match *MUTANT {\n";
         for (number, mutant) in mutants.iter().enumerate() {
             let range = mutant.place_in(text)?;
-            let (before, after) = (&text[body.start..range.start], &text[range.end..body.end]);
+            let before = &text[body.start..range.start];
+            let after = &text[range.end..body.end];
             joined += &format!("#[allow(warnings)] Some({number}) => {before}{}{after},\n", mutant.replace);
         }
         joined += &format!("_ => {}\n}} }}", &text[body.clone()]);
@@ -61,7 +64,8 @@ pub fn join(text: &str, mutants: &[&Mutant]) -> Result<String, String> {
 /// Returns the position of the body of the outermost function around `range`, with its braces. `None` if there is none, or
 /// if it cannot have several bodies.
 fn body_around(tokens: TokenStream, range: &Range<usize>) -> Option<Range<usize>> {
-    let (mut is_function, mut is_single) = (false, false);
+    let mut is_function = false;
+    let mut is_single = false;
     for token in tokens {
         match token {
             TokenTree::Ident(word) if word == "fn" => is_function = true,

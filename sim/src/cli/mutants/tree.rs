@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn copy_follows_its_source_and_keeps_its_own_build() {
         let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let from = folder.path().join("from");
+        let to = folder.path().join("to");
         for file in [from.join("old/mod.rs"), from.join("kept.rs"), to.join("target/build")] {
             write_if_new(&file, b"one").unwrap();
         }

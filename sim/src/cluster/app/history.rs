@@ -79,7 +79,8 @@ impl History {
     /// Records a call.
     pub fn call(&mut self, ticket: Ticket, call: Call, at: u64) {
         self.places.insert(ticket, self.operations.len());
-        let (returned, outcome) = (None, Outcome::Unknown);
+        let returned = None;
+        let outcome = Outcome::Unknown;
         self.operations.push(Operation { ticket, call, called: at, returned, outcome });
     }
 

@@ -127,8 +127,8 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
                 self.cache, self.deposited
             ));
         }
-        let (held, deposited) =
-            (self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees, self.deposited);
+        let held = self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees;
+        let deposited = self.deposited;
         (held == deposited).then_some(()).ok_or_else(|| format!("the ledger holds {held} of {deposited}"))
     }
 

@@ -144,8 +144,10 @@ impl<M> Recorded<M> {
     /// Copies from `other` the recorded calls that the checkers have not yet taken.
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
-        let (executed, ended) = (other.executed.clone(), other.ended.clone());
-        let (wrong_results, marks) = (other.wrong_results.clone(), other.marks.clone());
+        let executed = other.executed.clone();
+        let ended = other.ended.clone();
+        let wrong_results = other.wrong_results.clone();
+        let marks = other.marks.clone();
         Recorded {
             machine: self.machine,
             executed,
@@ -335,7 +337,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
         let answer = self.machine.try_apply(context, bare)?;
         if let Some(executed) = &self.executed {
-            let (index, version, command) = (context.index, context.version, Bytes::copy_from_slice(command));
+            let index = context.index;
+            let version = context.version;
+            let command = Bytes::copy_from_slice(command);
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
         let Some(count) = self.wrong_results.get().filter(|_| command == probe()) else { return Ok(answer) };
@@ -493,7 +497,8 @@ mod tests {
     #[test]
     fn the_state_machine_learns_of_sessions_and_answers_watches() {
         let mut recorded = Recorded::new(KeyValue::default(), true);
-        let (session, range) = (LogIndex::new(2), Range::key("k"));
+        let session = LogIndex::new(2);
+        let range = Range::key("k");
         let mut context = Context::new(LogIndex::new(3), TRANSACTIONS);
         context.session = Some(session);
         recorded.apply_in(&context, &Transaction::new().then(Operation::hold("k", "v")).encode());

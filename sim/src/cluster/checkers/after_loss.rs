@@ -57,7 +57,8 @@ mod tests {
     fn sessions_and_watches_must_not_survive_a_forced_recovery() {
         let mut checker = AfterLoss::default();
         let judge = |checker: &AfterLoss, known: u64, at: u64| {
-            let (known, at) = (LogIndex::new(known), LogIndex::new(at));
+            let known = LogIndex::new(known);
+            let at = LogIndex::new(at);
             let changes = Changes { changes: Vec::new(), until: at };
             let watched = Watched { watch: 1, range: Range::all(), after: known, changes };
             assert_eq!(checker.watched(&watched).is_ok(), checker.executed(known, at).is_ok());

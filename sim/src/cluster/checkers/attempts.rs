@@ -110,8 +110,8 @@ impl Attempts {
         self.answered = self.sent.get(&id).copied().unwrap_or(self.answered);
         let Some(last) = self.last.as_mut().filter(|last| last.is_open && last.id == id) else { return };
         last.is_open = false;
-        let (has_failed, is_own) =
-            (matches!(outcome, Err(_) | Ok(Reply::Unknown)), self.own.as_ref() == Some(&last.to));
+        let has_failed = matches!(outcome, Err(_) | Ok(Reply::Unknown));
+        let is_own = self.own.as_ref() == Some(&last.to);
         self.doubted.extend(has_failed.then(|| (last.to.clone(), now)));
         self.failed.remove(&last.to);
         self.failed.extend((has_failed && !is_own).then(|| (last.to.clone(), now)));

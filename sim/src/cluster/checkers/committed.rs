@@ -201,7 +201,8 @@ pub(super) mod tests {
 
     #[test]
     fn commit_without_a_durable_quorum_is_a_violation() {
-        let (mut logs, mut promises) = (founded(&[1, 2, 3]), DurablePromise::default());
+        let mut logs = founded(&[1, 2, 3]);
+        let mut promises = DurablePromise::default();
         let one = batch(vec![entry(2, 2, "a")]);
         for node in 1..=3 {
             written(&mut promises, node, &birth());
@@ -217,7 +218,8 @@ pub(super) mod tests {
 
     #[test]
     fn different_entry_at_a_committed_index_is_a_violation() {
-        let (mut logs, promises) = (founded(&[1, 2]), holding_one_entry(&[1, 2]));
+        let mut logs = founded(&[1, 2]);
+        let promises = holding_one_entry(&[1, 2]);
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.written(2, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut checker = Committed::new(2);
@@ -227,7 +229,8 @@ pub(super) mod tests {
 
     #[test]
     fn overwriting_a_committed_entry_is_a_violation() {
-        let (mut logs, promises) = (founded(&[1]), holding_one_entry(&[1]));
+        let mut logs = founded(&[1]);
+        let promises = holding_one_entry(&[1]);
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = Committed::new(1);
         assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));

@@ -108,14 +108,16 @@ impl Compaction {
     /// Checks the first entry that `node` has in memory at the end of a step.
     pub fn ended(&mut self, node: u64, first: Option<LogIndex>, now: Duration) -> Verdict {
         let log = self.nodes.entry(node).or_default();
-        let (before, is_new) = (core::mem::replace(&mut log.first, first), core::mem::take(&mut log.is_new));
+        let before = core::mem::replace(&mut log.first, first);
+        let is_new = core::mem::take(&mut log.is_new);
         let (Some(before), Some(first), Some(retained_bytes)) = (before, first, self.retained_bytes) else {
             return Ok(());
         };
         if !is_new || first <= before {
             return Ok(());
         }
-        let (end, most) = (log.saved.0, retained_bytes.max(log.saved.1));
+        let end = log.saved.0;
+        let most = retained_bytes.max(log.saved.1);
         let bytes = |range: RangeInclusive<LogIndex>| {
             let known = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
             known.map(|(_, length)| length).sum::<u64>()

@@ -64,7 +64,9 @@ mod tests {
 
     #[test]
     fn request_has_exactly_one_reply() {
-        let (mut checker, id, nodes) = (Conservation::default(), RequestId::new(7), [1].into());
+        let mut checker = Conservation::default();
+        let id = RequestId::new(7);
+        let nodes = [1].into();
         checker.asked(1, id, &Request::Status, Duration::ZERO);
         assert!(checker.unanswered(&nodes, Duration::ZERO).is_some());
         assert_eq!(checker.replies(1, id), Ok(()));

@@ -60,7 +60,8 @@ impl Controller {
     /// Checks that a node that returns with another disk is not eligible to lead (KIP-966).
     fn judge_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let (Command::RegisterNode(new), Ok(_)) = (&ordered.command, &ordered.answer) else { return Ok(()) };
-        let (node, before) = (new.node, self.disks.insert(new.node, new.token));
+        let node = new.node;
+        let before = self.disks.insert(new.node, new.token);
         let is_eligible =
             |id: &PartitionId| metadata.partition(*id).is_some_and(|it| it.eligible.contains(&node));
         match metadata
@@ -93,7 +94,8 @@ impl Controller {
             let leader = record.leader?;
             let node_epoch = metadata.node(leader)?.epoch;
             let in_sync = vec![(leader, node_epoch), (node, epoch)];
-            let (leader_epoch, epoch) = (record.leader_epoch, record.epoch);
+            let leader_epoch = record.leader_epoch;
+            let epoch = record.epoch;
             Some(Alteration {
                 partition,
                 leader,

@@ -355,7 +355,8 @@ mod tests {
     /// The goal: that the checker reads the log as the nodes do. The method: a node applies the same entries.
     #[test]
     fn checker_interprets_the_log_like_a_node() {
-        let (mut state, mut machine) = (ClusterState::default(), Recorded::new(KeyValue::default(), true));
+        let mut state = ClusterState::default();
+        let mut machine = Recorded::new(KeyValue::default(), true);
         let mut checker = Coordination::new();
         for (index, (seconds, proposal)) in (2..).map(LogIndex::new).zip(log()) {
             let entry = proposal.seal(ClusterTime::default().after(Duration::from_secs(seconds)));

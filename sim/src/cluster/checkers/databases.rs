@@ -87,8 +87,9 @@ impl Databases {
 
     /// Makes the calls that a database claims to have on a new one. Returns its contents, and the number of calls of the last entry.
     fn replay(&self, app: &impl Application, found: &Contents) -> Option<(Contents, usize)> {
-        let (mut oracle, mut version, mut made) =
-            (app.machine_on(app.releases(), Device::default()).ok()?, 1, 0);
+        let mut oracle = app.machine_on(app.releases(), Device::default()).ok()?;
+        let mut version = 1;
+        let mut made = 0;
         for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
             let is_raised = core::mem::replace(&mut version, context.version) < context.version;
@@ -122,7 +123,8 @@ impl Databases {
         let show = |contents: &Contents| {
             contents.rows.get(key).map_or("missing".to_owned(), |value| format!("{value:?}"))
         };
-        let (found, expected) = (show(found), show(&expected));
+        let found = show(found);
+        let expected = show(&expected);
         broken(
             Rule::Database,
             format!(

@@ -330,7 +330,8 @@ mod tests {
     fn regression_of_vote_term_or_boot_id_is_a_violation() {
         let mut checker = DurablePromise::default();
         let with = |term: u64, vote: u64| {
-            let (term, vote) = (Term::new(term), NodeId::new(vote));
+            let term = Term::new(term);
+            let vote = NodeId::new(vote);
             let hard_state = HardState { term, vote, commit: LogIndex::default() };
             WriteBatch { id: WriteId::new(1), hard_state: Some(hard_state), ..WriteBatch::default() }
         };

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn unsupported_message_is_a_violation_unless_the_receiver_was_rolled_back() {
-        let (news, later) = (Message::Forwards { term: Term::new(1), wanted: Vec::new() }, 2);
+        let news = Message::Forwards { term: Term::new(1), wanted: Vec::new() };
+        let later = 2;
         let mut checker = Features::default();
         checker.started(1, FEATURE_LEVEL_FIRST);
         assert_eq!(checker.outdated(1), Ok(()), "it is new");

@@ -95,7 +95,8 @@ mod tests {
     use rivven_cluster::time::Instant;
 
     fn member(wall: u32) -> Swim {
-        let (id, cluster) = (NodeId::new(1).unwrap(), "demo".parse().unwrap());
+        let id = NodeId::new(1).unwrap();
+        let cluster = "demo".parse().unwrap();
         let config = Config::new(id, cluster, "10.0.0.1:7946".parse().unwrap(), 1);
         let start = Start { wall: WallSeconds(wall), remembered: None, seed: Seed::new(1) };
         Swim::start(config, start, Instant::ORIGIN).unwrap()

@@ -116,8 +116,10 @@ impl Groups {
     /// Checks that a member that gives up a partition commits what it has finished since it got that partition.
     pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
         let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-        let (members, positions) = (keys.members(), keys.positions());
-        let (mut stored, mut since) = (SortedMap::new(), SortedMap::new());
+        let members = keys.members();
+        let positions = keys.positions();
+        let mut stored = SortedMap::new();
+        let mut since = SortedMap::new();
         let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
             if positions.contains(key) {
@@ -157,8 +159,8 @@ impl Groups {
                     "the group has not processed the record at {missing} of {id}, which has lost others"
                 ));
             }
-            let (due, processed) =
-                (records.readable(metadata, members, id)?, self.processed.get(&id).unwrap_or(&none));
+            let due = records.readable(metadata, members, id)?;
+            let processed = self.processed.get(&id).unwrap_or(&none);
             let is_newer =
                 self.begun.get(&topic).is_some_and(|begun| !begun.contains(&number) && !self.has_lost);
             let start = if begins_at_end && !is_newer {
@@ -179,7 +181,8 @@ impl Groups {
 /// Checks that no partition is in the keys of two members, after any change of the log.
 pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let (members, mut owned) = (keys.members(), SortedMap::<&Bytes, BTreeSet<u32>>::new());
+    let members = keys.members();
+    let mut owned = SortedMap::<&Bytes, BTreeSet<u32>>::new();
     for Change { at, key, after, .. } in changes.iter().filter(|change| members.contains(&change.key)) {
         owned.remove(key);
         let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
@@ -196,7 +199,9 @@ pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
 /// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
 pub fn judge_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
     let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
-    let (members, positions, mut joined) = (keys.members(), keys.positions(), SortedMap::new());
+    let members = keys.members();
+    let positions = keys.positions();
+    let mut joined = SortedMap::new();
     for Change { at, key, after, .. } in changes {
         if members.contains(key) {
             joined.insert(key, after.as_ref().and_then(|entry| entry.session));
@@ -218,7 +223,8 @@ mod tests {
 
     #[test]
     fn committing_a_record_twice_is_a_violation() {
-        let (mut groups, partition) = (Groups::default(), PartitionId { topic: TopicId::new(1), number: 0 });
+        let mut groups = Groups::default();
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let mut passes = |start, end, how| {
             let offsets = Offset::new(start)..Offset::new(end);
             groups.delivered(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()

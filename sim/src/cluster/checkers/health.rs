@@ -104,7 +104,8 @@ fn stop_obstacle(
     }
     let metadata = metadata?;
     metadata.partitions_of(node).find_map(|id| {
-        let (record, topic) = (metadata.partition(id)?, metadata.topic(id.topic)?);
+        let record = metadata.partition(id)?;
+        let topic = metadata.topic(id.topic)?;
         let left = record.in_sync.iter().filter(|other| others.contains(other)).count();
         (left < record.min_in_sync(topic.spec.min_in_sync))
             .then(|| format!("too few other replicas are in sync for {id}: {record:?}"))

@@ -14,7 +14,8 @@ use super::{Checkers, Rule};
 impl Checkers {
     /// Checks an answer of `cluster_health` whose call began at this time, in nanoseconds.
     pub fn reports_health(&mut self, began: u64, health: ClusterHealth) {
-        let (began, members) = (Duration::from_nanos(began), self.committed.members());
+        let began = Duration::from_nanos(began);
+        let members = self.committed.members();
         let has_members = health.members.iter().map(|member| member.node).eq(members.members());
         // A node learns of a change as late as it can stay ready without a leader.
         let is_known = self.health.members_changed + VALID < began;

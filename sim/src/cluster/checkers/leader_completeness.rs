@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_committed_entry_is_a_violation() {
-        let (mut logs, promises) = (founded(&[1, 2, 3]), holding_one_entry(&[1, 2]));
+        let mut logs = founded(&[1, 2, 3]);
+        let promises = holding_one_entry(&[1, 2]);
         logs.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.written(3, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut committed = Committed::new(3);

@@ -120,14 +120,15 @@ impl Leases {
         }
         let Some(lifetime) = lifetime_in(entry) else { return };
         let (owner, is_restricted) = split(entry).0.unzip();
-        let (capacity, counted) =
-            (Knob::Sessions.or(LEASES_MAX), self.open.values().filter(|open| !open.is_ended));
+        let capacity = Knob::Sessions.or(LEASES_MAX);
+        let counted = self.open.values().filter(|open| !open.is_ended);
         let mut taken = counted.clone().count();
         if is_restricted == Some(true) && level >= ACCESS_CHANGES {
             taken += counted.filter(|open| open.owner == owner).count() + capacity / 16;
         }
         if taken < capacity {
-            let (ends, executed) = (self.time + lifetime, BTreeSet::new());
+            let ends = self.time + lifetime;
+            let executed = BTreeSet::new();
             self.open.insert(
                 index,
                 Open { owner, claimant: None, is_ended: false, lifetime, ends, oldest: 0, executed },

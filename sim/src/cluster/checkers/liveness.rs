@@ -78,7 +78,8 @@ mod tests {
         shape.quorum_until = 30_000;
         shape.work_until = 45_000;
         shape.ends = 50_000;
-        let (mut history, ticket) = (History::default(), Ticket { client: 1, operation: 1 });
+        let mut history = History::default();
+        let ticket = Ticket { client: 1, operation: 1 };
         history.call(ticket, Call::Command(Bytes::new()), called_ms * 1_000_000);
         history.end(ticket, called_ms * 1_000_000 + 1, outcome);
         Liveness::judge(&shape, &history)

@@ -86,7 +86,8 @@ impl MetadataRules {
                 let key = (id, partition.leader_epoch);
                 let leader = *self.leaders.entry(key).or_insert(partition.leader);
                 if leader != partition.leader {
-                    let (epoch, now) = (partition.leader_epoch, partition.leader);
+                    let epoch = partition.leader_epoch;
+                    let now = partition.leader;
                     return violation(format!(
                         "partition {id} is led by {leader:?} and {now:?} in epoch {epoch}"
                     ));
@@ -141,7 +142,8 @@ impl MetadataRules {
                 metadata.partition(change.partition).is_some_and(|found| found.replicas != change.to)
             });
             let now = change.and_then(|change| metadata.partition(change.partition));
-            let (is_complete, is_cancelled) = (plan.is_complete, plan.is_cancelled);
+            let is_complete = plan.is_complete;
+            let is_cancelled = plan.is_cancelled;
             return Some(format!(
                 "plan {} has not ended, complete: {is_complete}, cancelled: {is_cancelled}; {change:?} is to become of {now:?}",
                 plan.id
@@ -240,7 +242,8 @@ pub(super) mod tests {
 
     /// Returns the command that creates a topic with one partition, on the nodes 1 to 3.
     pub fn create_topic() -> Command {
-        let (name, recovery) = ("t".to_owned(), Recovery::Manual);
+        let name = "t".to_owned();
+        let recovery = Recovery::Manual;
         let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention: Retention::default() };
         Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }
     }
@@ -253,7 +256,8 @@ pub(super) mod tests {
 
     /// Nodes 1 to 3, all active, and a topic of one partition.
     pub fn metadata() -> (LogIndex, Metadata) {
-        let (mut index, mut metadata) = (LogIndex::new(1), Metadata::default());
+        let mut index = LogIndex::new(1);
+        let mut metadata = Metadata::default();
         let mut run = |command: Command| {
             index = index.next();
             metadata.apply(index, &command).0.unwrap()

@@ -241,7 +241,8 @@ mod tests {
     #[test]
     fn queue_entry_that_appears_after_its_client_left_is_a_violation() {
         let passes_if_left_at = |at| {
-            let (mut checker, created) = (MutualExclusion::default(), change(6, "alone", None));
+            let mut checker = MutualExclusion::default();
+            let created = change(6, "alone", None);
             let removal = Transaction::new()
                 .then(Operation::get(created.key.clone()))
                 .then(Operation::delete(created.key.clone()));

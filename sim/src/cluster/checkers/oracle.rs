@@ -24,7 +24,8 @@ type LatestCall = (u64, Ticket);
 
 /// Compares the history of the clients with the log.
 pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
-    let (mut machine, mut version) = (app.machine_of(app.releases()), 1);
+    let mut machine = app.machine_of(app.releases());
+    let mut version = 1;
     let mut seen = BTreeSet::new();
     let mut queries = queries(history);
     queries.retain(|index, _| !commands.may_be_lost(*index));
@@ -153,10 +154,12 @@ mod tests {
     /// Checks a write and a read that were applied at the given indexes. The read returns the value that a read after
     /// the write finds.
     fn judge(write_at: u64, write: (u64, u64), read_at: u64, read: (u64, u64)) -> Verdict {
-        let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+        let mut commands = StateMachineSafety::default();
+        let mut history = History::default();
         let mut map = KeyValue::default();
         map.apply(LogIndex::new(2), &put());
-        let (stored, found) = (map.apply(LogIndex::new(3), &put()), map.apply(LogIndex::new(4), &get()));
+        let stored = map.apply(LogIndex::new(3), &put());
+        let found = map.apply(LogIndex::new(4), &get());
         let mut executed = [(write_at, 1, put(), write, stored), (read_at, 2, get(), read, found)];
         executed.sort_by_key(|(index, ..)| *index);
         for (index, client, command, (called, returned), answer) in executed {
@@ -183,7 +186,8 @@ mod tests {
     #[test]
     fn query_sees_all_previously_acknowledged_commands() {
         let read_at = |index: u64, called: u64| {
-            let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+            let mut commands = StateMachineSafety::default();
+            let mut history = History::default();
             let mut map = KeyValue::default();
             let stored = map.apply(LogIndex::new(5), &put());
             commands.executes(1, LogIndex::new(5), ticket(1).wrap(&put()), "").unwrap();
@@ -202,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_command_that_no_client_sent_is_a_violation() {
-        let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+        let mut commands = StateMachineSafety::default();
+        let mut history = History::default();
         let app = DefaultApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);
         commands.executes(1, LogIndex::new(2), ticket(1).wrap(&put()), "").unwrap();

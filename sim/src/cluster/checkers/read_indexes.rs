@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn answer_from_before_the_commit_index_is_a_violation() {
         let passes = |applied| {
-            let (mut checker, id) = (ReadIndexes::default(), RequestId::new(1));
+            let mut checker = ReadIndexes::default();
+            let id = RequestId::new(1);
             checker.input(
                 1,
                 &Input::Request { id, from: Caller::Client, request: Request::Metadata },

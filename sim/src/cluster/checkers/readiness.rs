@@ -109,8 +109,9 @@ mod tests {
     #[test]
     fn ready_node_has_applied_what_was_committed_before_its_start_and_has_replaced_its_predecessor() {
         let [former, node] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let (members, metadata, mut checker) =
-            (Membership::of_voters([former, node]), Metadata::default(), Readiness::default());
+        let members = Membership::of_voters([former, node]);
+        let metadata = Metadata::default();
+        let mut checker = Readiness::default();
         checker.committed(LogIndex::new(7), Duration::ZERO);
         checker.started(2);
         checker.committed(LogIndex::new(9), Duration::from_secs(1));

@@ -220,7 +220,8 @@ fn difference(
         app.command_text(&bare).unwrap_or_else(|| brief(&bare))
     };
     if first.command != now.command {
-        let (first, now) = (command(first), command(now));
+        let first = command(first);
+        let now = command(now);
         return format!(
             "node {node} executed another command at index {index} than a node before it: {now}, not {first}"
         );
@@ -237,7 +238,9 @@ fn difference(
         let described = app.answer_text(&bare(executed), &executed.answer);
         described.unwrap_or_else(|| brief(&executed.answer))
     };
-    let (what, first, now) = (command(now), answer(first), answer(now));
+    let what = command(now);
+    let first = answer(first);
+    let now = answer(now);
     format!(
         "node {node} got another answer at index {index} than a node before it: to {what}, {now}, not {first}"
     )
@@ -260,7 +263,8 @@ mod tests {
             command: impl Into<Bytes>,
             answer: &'static str,
         ) -> Verdict {
-            let (app, command) = (DefaultApp::new(&Shape::light(1)), command.into());
+            let app = DefaultApp::new(&Shape::light(1));
+            let command = command.into();
             self.applied(&app, node, &Executed { index, version: 1, command, answer: answer.into() })
         }
     }

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn rule_that_judges_much_in_few_runs_is_idle() {
-        let (mut run, mut sweep) = (Tally::default(), Tally::default());
+        let mut run = Tally::default();
+        let mut sweep = Tally::default();
         run.judge(Rule::Availability, 1000);
         let is_idle =
             |sweep: &Tally| sweep.idle_rules(25, WorldKind::Pure).contains(&(Rule::Availability, 2));

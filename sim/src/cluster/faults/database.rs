@@ -112,7 +112,8 @@ fn is_loss(window: &Window) -> bool {
 impl Plan<'_> {
     /// Cuts a node off in the middle of a fetch, for as long as the faults last.
     fn stall_fetch(&mut self) {
-        let (node, at) = (self.stream.between(1, self.shape.nodes + 1), 4500);
+        let node = self.stream.between(1, self.shape.nodes + 1);
+        let at = 4500;
         if self.shape.nodes >= 3 && at < self.shape.faults_until {
             self.fetch_at(node, at);
             self.add(at, self.shape.faults_until, Fault::Isolation { node });
@@ -139,7 +140,8 @@ impl Plan<'_> {
     /// Loses a minority with the leader for good. Of the other nodes, one is fetching its state, and the rest have not heard
     /// that their last entries are committed.
     pub(super) fn lose_leader_during_fetch(&mut self, begins: u64) {
-        let (leader, fetching) = (1, self.shape.nodes / 2 + 1);
+        let leader = 1;
+        let fetching = self.shape.nodes / 2 + 1;
         let [cut_at, returns, lost_at] = [1500, 4000, 5500].map(|after| begins + after);
         self.need_all_nodes();
         self.need_transfers(begins);

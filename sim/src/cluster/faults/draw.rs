@@ -21,7 +21,8 @@ pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<
 /// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
 pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
     let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.founders(), shape.faults_until);
-    let (kinds, mut now) = (plan.kinds(|kind| kind.fits(WorldKind::Pure, shape)), 200);
+    let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
+    let mut now = 200;
     while stream.tape_left() > 0 && now < shape.faults_until {
         now += stream.below(256);
         plan.add_some(&mut stream, &kinds, now, (now + 600).min(shape.faults_until - 200));

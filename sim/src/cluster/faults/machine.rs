@@ -62,8 +62,10 @@ impl Plan<'_> {
 
     /// Slows the state machines of all nodes down, or those of some.
     fn slow_machines(&mut self) {
-        let ((begins, ends), is_everywhere) = (self.period(5000), self.stream.chance(1, 2));
-        let (command, query) = (*pick(self.stream, &[2, 30, 200, 700]), *pick(self.stream, &[1, 100, 3500]));
+        let (begins, ends) = self.period(5000);
+        let is_everywhere = self.stream.chance(1, 2);
+        let command = *pick(self.stream, &[2, 30, 200, 700]);
+        let query = *pick(self.stream, &[1, 100, 3500]);
         for node in 1..=self.shape.nodes {
             if is_everywhere || self.stream.chance(1, 2) {
                 self.add(begins, ends, Fault::SlowMachine { node, command, query });

@@ -197,8 +197,8 @@ impl<'a> Plan<'a> {
     /// Takes the disk of a founder with a founding record at any time. Often no member can reach it then.
     fn founder_with_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
-        let (begins, ends) =
-            (self.stream.between(1, self.shape.faults_until * 3 / 5), self.shape.faults_until - 1);
+        let begins = self.stream.between(1, self.shape.faults_until * 3 / 5);
+        let ends = self.shape.faults_until - 1;
         let silent_until = begins + self.stream.between(500, 4000);
         match self.stream.below(3) {
             0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),

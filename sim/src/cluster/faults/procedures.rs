@@ -144,7 +144,8 @@ impl Plan<'_> {
         self.need_large_records();
         let shape = &mut *self.shape;
         shape.rest = None;
-        let (answer_bytes, unwritten_bytes) = (1_000_000, 1_000_000);
+        let answer_bytes = 1_000_000;
+        let unwritten_bytes = 1_000_000;
         shape.record_limits =
             Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
         let healed = shape.faults_until;

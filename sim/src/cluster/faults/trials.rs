@@ -101,7 +101,8 @@ fn add_graceful(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     plan.maintain(kind);
     plan.shape.renews_certificates = replaces_authority;
     for _ in 0..plan.stream.below(3) {
-        let (node, begins) = (plan.stream.between(1, plan.shape.nodes + 1), formed + plan.stream.below(3000));
+        let node = plan.stream.between(1, plan.shape.nodes + 1);
+        let begins = formed + plan.stream.below(3000);
         plan.add(begins, begins + 500, Fault::HandOver { node });
     }
 }
@@ -174,7 +175,8 @@ impl Plan<'_> {
             self.shape.snapshot_bytes = 0;
             self.add(begins, begins + 300, Fault::Restart { node });
         }
-        let (command, query) = (*pick(self.stream, &[30, 200, 700]), *pick(self.stream, &[1, 100, 3500]));
+        let command = *pick(self.stream, &[30, 200, 700]);
+        let query = *pick(self.stream, &[1, 100, 3500]);
         Fault::SlowMachine { node, command, query }
     }
 
@@ -197,8 +199,8 @@ impl Plan<'_> {
     pub(super) fn slow_disks(&mut self, node: u64) {
         self.shape.upgrade_at = 0;
         self.shape.rest = None;
-        let (begins, lasts) =
-            (self.shape.faults_until + ONSET, 20 * (self.shape.election_max + self.shape.election_min));
+        let begins = self.shape.faults_until + ONSET;
+        let lasts = 20 * (self.shape.election_max + self.shape.election_min);
         self.shape.extend_faults(ONSET + lasts);
         self.add(begins, begins + lasts - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
     }

@@ -82,7 +82,8 @@ pub enum BranchError {
 pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
     let (place, at, lost) = find(flight, turn.input)?;
     let mut stage = ReplayTrace::new(flight, trace);
-    let (begins, (_, ends)) = (stage.begins, flight.times());
+    let begins = stage.begins;
+    let (_, ends) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     stage.settles(player.node());
     let mut disk = Disk::default();
@@ -112,7 +113,8 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         standings: [player.node().standing(), undisturbed(flight, flight.steps.len()).1],
     };
     let Some((number, difference)) = parted else { return Ok(branched) };
-    let (now, said) = (stage.now, difference.found.map(|found| *found));
+    let now = stage.now;
+    let said = difference.found.map(|found| *found);
     let (then, _) = undisturbed(flight, number + 1);
     branched.parting = Some(Parting { at: now.saturating_since(begins), now: said.clone(), then });
     let rest = flight.steps[number..].iter().filter_map(by_others).collect();
@@ -192,7 +194,8 @@ fn is_of_disk(input: &Input) -> bool {
 
 /// Replays the first steps without changes. Returns the output of the last one, and the role of the node after it.
 fn undisturbed(flight: &Flight, steps: usize) -> (Option<Output>, Option<SoftState>) {
-    let (mut player, mut last) = (flight.player(), None);
+    let mut player = flight.player();
+    let mut last = None;
     for step in &flight.steps[..steps] {
         // The recording ended with this panic.
         let Ok(Ok(said)) = caught(|| player.step(step)) else { break };

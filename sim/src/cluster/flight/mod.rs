@@ -166,7 +166,8 @@ impl<'a> ReplayTrace<'a> {
 
     fn note_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
-        let (at, node) = (self.at(), self.node.value());
+        let at = self.at();
+        let node = self.node.value();
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node), message: message.clone() };
             let sent = Record::Output { node: from.value(), output: &output };
@@ -191,7 +192,8 @@ impl<'a> ReplayTrace<'a> {
     }
 
     fn settles(&mut self, node: &Node<StandIn>) {
-        let (at, number) = (self.at(), self.node.value());
+        let at = self.at();
+        let number = self.node.value();
         self.trace.draw(|picture| picture.settled(at, number, NodeView::of(node)));
     }
 }

@@ -128,7 +128,8 @@ impl Shape {
             return;
         }
         for (knob, least, most) in KNOBS {
-            let (is_lowered, value) = (stream.chance(share, 10), stream.between(least, most + 1));
+            let is_lowered = stream.chance(share, 10);
+            let value = stream.between(least, most + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
             if is_lowered && (knob != Knob::Sessions || self.upgrade_at == 0) {
                 self.set_knob(knob, value);

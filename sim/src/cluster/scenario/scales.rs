@@ -34,7 +34,8 @@ impl Shape {
     /// [consumer group](crate::cluster::workload::group).
     pub(super) fn choose_workloads(&mut self, stream: &mut Stream, scale: Scale) {
         use Focus::{Coordination, Group, Log, Records};
-        let (coordinators, members) = (*pick(stream, &[4, 4, 6]), *pick(stream, &[2, 3]));
+        let coordinators = *pick(stream, &[4, 4, 6]);
+        let members = *pick(stream, &[2, 3]);
         if scale == Scale::Full {
             if !self.is_narrow() {
                 self.coordinators = *pick(stream, &[0, coordinators, coordinators, coordinators]);
@@ -75,7 +76,8 @@ impl Shape {
 
     /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.
     pub(super) fn use_default_timing(&mut self) {
-        let (before, timing) = (self.service_bound(), Timing::default());
+        let before = self.service_bound();
+        let timing = Timing::default();
         self.election_min = saturating_u64(timing.election_timeout.start.as_millis());
         self.election_max = saturating_u64(timing.election_timeout.end.as_millis());
         self.heartbeat = saturating_u64(timing.heartbeat_interval.as_millis());
@@ -84,7 +86,8 @@ impl Shape {
 
     /// Uses the defaults of production on ordinary hosts.
     pub(super) fn use_defaults(&mut self, stream: &mut Stream) {
-        let (limits, flow) = (Limits::default(), Flow::default());
+        let limits = Limits::default();
+        let flow = Flow::default();
         self.has_defaults = true;
         self.use_default_timing();
         self.store = Store::Segments;

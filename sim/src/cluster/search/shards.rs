@@ -143,7 +143,8 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
     if !missing.is_empty() {
         return Err(ShardError::Missing { missing, of });
     }
-    let (mut sum, mut took) = (Summary::default(), Duration::ZERO);
+    let mut sum = Summary::default();
+    let mut took = Duration::ZERO;
     for shard in by_number.into_values() {
         took += shard.took;
         sum.merge(shard.summary);

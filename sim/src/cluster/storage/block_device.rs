@@ -354,7 +354,8 @@ mod tests {
 
     #[test]
     fn power_loss_preserves_durable_writes_and_may_drop_others() {
-        let (mut lost, mut kept) = (0, 0);
+        let mut lost = 0;
+        let mut kept = 0;
         for seed in 0..100 {
             let device = Device::default();
             write(&device, 0, 1);
@@ -382,7 +383,8 @@ mod tests {
             device.cut(Cut::Torn, &mut Seed::new(seed).stream("power", 0));
             assert!(StorageBackend::write(&device, 0, &[9]).is_err(), "a dead process writes nothing");
             let device = device.attach();
-            let (first, second) = (read(&device, 0) == 1, read(&device, 1) == 2);
+            let first = read(&device, 0) == 1;
+            let second = read(&device, 1) == 2;
             assert!(first || !second, "the second block was written after a sync of the first");
         }
     }

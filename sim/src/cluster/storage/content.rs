@@ -134,7 +134,8 @@ fn pages_of(range: &Range<usize>) -> Range<usize> {
 /// Returns the part of a page that belongs to a range of the file: its place in the page, and in the range.
 fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
     let first = page * PAGE_BYTES;
-    let (begin, end) = (range.start.max(first), range.end.min(first + PAGE_BYTES));
+    let begin = range.start.max(first);
+    let end = range.end.min(first + PAGE_BYTES);
     (begin - first..end - first, begin - range.start..end - range.start)
 }
 
@@ -149,7 +150,8 @@ mod tests {
     #[test]
     fn content_behaves_like_plain_bytes_and_clones_are_isolated() {
         let mut choices = Seed::new(1).stream("content", 0);
-        let (mut content, mut plain) = (Content::default(), Vec::<u8>::new());
+        let mut content = Content::default();
+        let mut plain = Vec::<u8>::new();
         let mut copies = Vec::new();
         for step in 0..2000_u32 {
             let place = below(&mut choices, plain.len() + 5000);

@@ -306,7 +306,8 @@ impl SimFolder {
 
     /// Takes space for the block device on the same disk.
     pub(super) fn allocate_beside(&self, bytes: usize) -> io::Result<()> {
-        let (disk, mut space) = (lock(&self.disk), lock(&self.space));
+        let disk = lock(&self.disk);
+        let mut space = lock(&self.space);
         space.admit(disk.now(), bytes)?;
         space.beside += bytes;
         Ok(())

@@ -71,7 +71,8 @@ impl CachedFile {
         let sectors = offset / SECTOR_BYTES..(offset + bytes.len()).div_ceil(SECTOR_BYTES);
         self.bad.retain(|sector| !sectors.contains(sector));
         self.seen.write(offset, bytes);
-        let (mut begin, mut end) = (offset, offset + bytes.len());
+        let mut begin = offset;
+        let mut end = offset + bytes.len();
         let pages = begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
         for page in pages {
             if self.stale.remove(&page) {

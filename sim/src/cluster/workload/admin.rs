@@ -64,7 +64,8 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
         }
         14 => {
             let topic = found?.0.topic;
-            let (version, min) = (metadata.topic(topic)?.version, choices.between(1, 3));
+            let version = metadata.topic(topic)?.version;
+            let min = choices.between(1, 3);
             let min_in_sync = u16::try_from(min).ok().filter(|_| choices.chance(3, 4));
             let retention = choices.chance(1, 2).then(|| keep(choices));
             let recovery = choices
@@ -105,20 +106,23 @@ pub(super) fn create(metadata: &Metadata, name: String, choices: &mut Stream) ->
 
 /// Returns the command that creates the large topic, unless the topic exists.
 pub fn create_large(metadata: &Metadata, partitions: u64) -> Option<Command> {
-    let (name, replicas) = (LARGE.to_owned(), 3);
+    let name = LARGE.to_owned();
+    let replicas = 3;
     if metadata.topic_named(LARGE).is_some() {
         return None;
     }
     let assignments =
         planning::assign(metadata, LARGE, (0, u32::try_from(partitions).ok()?), replicas).ok()?;
-    let (recovery, retention) = (Recovery::Manual, Retention::default());
+    let recovery = Recovery::Manual;
+    let retention = Retention::default();
     let spec = TopicSpec { name, replicas, min_in_sync: 2, recovery, retention };
     Some(Command::CreateTopic { spec, assignments })
 }
 
 /// Returns the command that creates a topic with one replica of each partition.
 pub(super) fn create_unreplicated(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
-    let (recovery, retention) = (Recovery::Manual, Retention::default());
+    let recovery = Recovery::Manual;
+    let retention = Retention::default();
     let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
     Command::CreateTopic { spec, assignments }
 }
@@ -135,7 +139,8 @@ fn keep(choices: &mut Stream) -> Retention {
 fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let topic = metadata.topic(id)?;
     let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < 12)?;
-    let (name, replicas) = (&topic.spec.name, topic.spec.replicas);
+    let name = &topic.spec.name;
+    let replicas = topic.spec.replicas;
     let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
     Some(Command::AddPartitions { topic: id, from, assignments })
 }
@@ -178,7 +183,8 @@ fn reassign(
         return Some(Command::CancelReassignment { partition, epoch });
     }
     let mut nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
-    let (mut target, count) = (Vec::new(), draw_replicas(choices));
+    let mut target = Vec::new();
+    let count = draw_replicas(choices);
     while target.len() < count {
         let Some(node) = one_of(&nodes, choices) else { break };
         nodes.retain(|other| *other != node);

@@ -62,7 +62,8 @@ pub(super) async fn take(actor: Actor) {
     loop {
         actor.pause(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
-        let (began, mut file) = (actor.moment().now, File { actor: &actor, bytes: Vec::new() });
+        let began = actor.moment().now;
+        let mut file = File { actor: &actor, bytes: Vec::new() };
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {
                 // A backup to a stream depends on the node that it has begun with.
@@ -80,8 +81,8 @@ pub(super) async fn take(actor: Actor) {
             Ok(Ok(report)) => {
                 for gap in &report.gaps {
                     actor.report(WorkloadEvent::Exempt(Exemption::UncheckedCopy));
-                    let (needs, failure) =
-                        (Needs::Topic(gap.topic.clone()), Some(format!("a backup has a gap: {gap}")));
+                    let needs = Needs::Topic(gap.topic.clone());
+                    let failure = Some(format!("a backup has a gap: {gap}"));
                     actor.report_call(began, needs, failure);
                 }
                 actor.report(WorkloadEvent::BackedUp(file.bytes, report));

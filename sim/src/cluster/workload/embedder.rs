@@ -76,7 +76,8 @@ pub(super) async fn redeploy(actor: Actor) {
 
 impl Embedder {
     pub(crate) fn new(actor: Actor, client: Client, host: u64, past: Arc<Mutex<Past>>) -> Embedder {
-        let (name, client) = (format!("embedder {host}"), Client::with_timeout(&client, actor.timeout()));
+        let name = format!("embedder {host}");
+        let client = Client::with_timeout(&client, actor.timeout());
         let (guard, watch, manager, in_flight) = Default::default();
         Embedder { actor, client, name, past, guard, watch, manager, in_flight }
     }
@@ -100,7 +101,8 @@ impl Embedder {
     }
 
     async fn open_objects(&mut self) {
-        let (actor, client) = (&self.actor, &self.client);
+        let actor = &self.actor;
+        let client = &self.client;
         if self.guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
             self.guard = self.take_lock().await;
         }
@@ -114,9 +116,11 @@ impl Embedder {
 
     /// Reads from the node of its own process, once that has everything that is committed now.
     async fn read_locally(&self) -> Option<()> {
-        let (actor, client) = (&self.actor, &self.client);
+        let actor = &self.actor;
+        let client = &self.client;
         let needs = Needs::Node(node_id(actor.node.filter(|_| actor.shape().program == Program::Ledger)?));
-        let (committed, query) = (actor.moment().committed, Query::Deposited(0));
+        let committed = actor.moment().committed;
+        let query = Query::Deposited(0);
         if actor.one_in(2) {
             actor.call_with(needs.clone(), client.wait_applied(committed)).await.ok()?;
         }
@@ -130,7 +134,8 @@ impl Embedder {
     }
 
     async fn take_lock(&self) -> Option<LockGuard> {
-        let (actor, handover) = (&self.actor, lock(&self.past).released.take());
+        let actor = &self.actor;
+        let handover = lock(&self.past).released.take();
         let lease = actor.call(self.client.lease(draw_lifetime(actor))).await.ok()?;
         let taken = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
         if let Some(began) = handover {
@@ -145,7 +150,9 @@ impl Embedder {
     fn begin_writes(&mut self) {
         let actor = &self.actor;
         if self.guard.is_some() && actor.works_on(Traffic::Log) {
-            let (actor, client, key) = (actor.clone(), self.client.clone(), self.name.clone());
+            let actor = actor.clone();
+            let client = self.client.clone();
+            let key = self.name.clone();
             self.in_flight.spawn(async move { actor.demand(client.put(key, "running")).await });
         }
         let Some(manager) = self.manager.as_ref().filter(|_| actor.works_on(Traffic::Records)) else {
@@ -174,7 +181,8 @@ impl Embedder {
         if !self.in_flight.is_empty() {
             self.actor.reach(Mark::ShutDownUnderLoad);
         }
-        let (began, guard) = (self.actor.moment().now, self.guard.take());
+        let began = self.actor.moment().now;
+        let guard = self.guard.take();
         let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
         // The application cancels its work, or lets the shutdown do that.
         let guard = guard.filter(|_| self.actor.one_in(2));
@@ -190,7 +198,8 @@ impl Embedder {
     }
 
     async fn try_all_objects(mut self) {
-        let (actor, client) = (&self.actor, &self.client);
+        let actor = &self.actor;
+        let client = &self.client;
         let ended = async { while self.in_flight.join_next().await.is_some() {} };
         if timeout(AT_ONCE, ended).await.is_err() {
             actor.violate(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());

@@ -49,8 +49,10 @@ pub(super) async fn evict(actor: Actor) {
             sleep(actor.millis(100, 1000)).await;
             let ways = [Way::Revoke, Way::Withdraw, Way::EndSession];
             let Some(way) = actor.pick(ways).filter(|_| actor.has_level(ACCESS_CHANGES)) else { continue };
-            let (holder, began) = (holder(&format!("holder-{number}.client"), 0), actor.moment().now);
-            let (client, bound) = (actor.open_as(holder), WATCH_TIME + actor.timeout());
+            let holder = holder(&format!("holder-{number}.client"), 0);
+            let began = actor.moment().now;
+            let client = actor.open_as(holder);
+            let bound = WATCH_TIME + actor.timeout();
             let round = Round { operator: &operator, client, name: holder.principal, bound };
             let ended = round.run(way).await.inspect(|()| actor.reach(Mark::HolderEvicted));
             actor.report_call(
@@ -75,7 +77,8 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&self, way: Way) -> Result<(), Failure> {
         let Round { operator, ref client, name, bound } = *self;
-        let (lock, own) = (name.to_string(), SessionSelector::Of(name));
+        let lock = name.to_string();
+        let own = SessionSelector::Of(name);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock)];
         operator.restrict(name, grants.clone()).await?;
         expect(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;

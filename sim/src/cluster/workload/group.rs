@@ -89,7 +89,8 @@ impl Plan {
             choices,
             &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::Elsewhere],
         );
-        let (begins_at_end, starts_late) = (choices.chance(1, 3), choices.chance(1, 4));
+        let begins_at_end = choices.chance(1, 3);
+        let starts_late = choices.chance(1, 4);
         Plan { guarantee, begins_at_end, starts_late, database: Database::default() }
     }
 
@@ -125,7 +126,8 @@ impl Plan {
         if self.guarantee != Guarantee::Elsewhere {
             return options;
         }
-        let (database, actor) = (self.database.clone(), actor.clone());
+        let database = self.database.clone();
+        let actor = actor.clone();
         options.with_positions(move |number, token| {
             let stored = database.update(number, token, None);
             for _ in stored.iter().flatten() {
@@ -146,7 +148,8 @@ impl Plan {
             if let Some((_, position)) = last.take().filter(|(taken, _)| taken.elapsed() < HAND_OVER / 8)
                 && self.guarantee == Guarantee::AtLeastOnce
             {
-                let (member, at) = (name.clone(), actor.moment().last);
+                let member = name.clone();
+                let at = actor.moment().last;
                 actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
             match actor.before(Phase::Drained, actor.call_with(topic(), member.next_before_end())).await {
@@ -183,8 +186,9 @@ impl Plan {
         member: &mut GroupConsumer,
         mut batch: GroupRecords,
     ) -> Option<RecordPosition> {
-        let (partition, first, all) =
-            (batch.position.partition(), batch.records.first()?.offset, batch.records.len());
+        let partition = batch.position.partition();
+        let first = batch.records.first()?.offset;
+        let all = batch.records.len();
         report_records(actor, partition, &batch.records);
         if actor.fails_one_in(25) {
             sleep(HAND_OVER * 2).await;

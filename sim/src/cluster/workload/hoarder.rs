@@ -64,7 +64,8 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
 /// Keeps commands in flight for a while, from a time in milliseconds on.
 pub(super) async fn send_burst(actor: Actor, at: u64) {
     actor.pause(at, at + 1).await;
-    let (client, ends) = (actor.open(Caller::Client), Instant::now() + BURST);
+    let client = actor.open(Caller::Client);
+    let ends = Instant::now() + BURST;
     while Instant::now() < ends {
         // The call judges its error, and the command has no answer.
         let _ = actor.call(client.propose(own_command(DISCARD))).await;

@@ -29,7 +29,8 @@ pub(super) async fn poll_health(actor: Actor) {
 
 /// Keeps a lease for as long as it can, and reports each second whether it still has it.
 pub(super) async fn keep_lease(actor: Actor) {
-    let (client, lifetime) = (actor.open(Caller::Client), draw_lifetime(&actor));
+    let client = actor.open(Caller::Client);
+    let lifetime = draw_lifetime(&actor);
     while !actor.is_over() {
         let opened = actor.moment().now;
         let lease = actor.call(client.lease(lifetime)).await;

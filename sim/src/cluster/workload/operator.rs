@@ -47,8 +47,10 @@ async fn repeat(actor: &Actor, window: &Window, until: u64) {
 
 /// Tries to add the last newcomer as a member, until shortly after its first start.
 pub(super) async fn add_newcomer(actor: Actor) {
-    let (client, shape) = (actor.open(Caller::Operator), actor.shape());
-    let (host, arrives) = (shape.nodes, shape.arrives(shape.nodes));
+    let client = actor.open(Caller::Operator);
+    let shape = actor.shape();
+    let host = shape.nodes;
+    let arrives = shape.arrives(shape.nodes);
     let address = Names::default().own(host).name();
     sleep(actor.millis(arrives / 2, arrives + 200)).await;
     while actor.millis_elapsed() < arrives + 1000 {

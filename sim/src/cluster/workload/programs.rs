@@ -29,7 +29,8 @@ impl Programs {
         stage: &WorldHandle,
         site: &Arc<dyn WorkloadEnvironment>,
     ) -> Programs {
-        let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
+        let shape = &scenario.shape;
+        let seed = scenario.root().child("programs", 0);
         let actor = || stage.actor(site, seed);
         let restricts = shape.restricts && tenants::are_served(app);
         let mut all: Vec<BoxFuture<()>> = if restricts { of_access(scenario, actor) } else { Vec::new() };
@@ -120,7 +121,9 @@ fn of_access(scenario: &Scenario, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()
 fn of_topics(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let mut all: Vec<_> =
         (0..generator::ADMINISTRATORS).map(|_| generator::program(actor(), Role::Administrator)).collect();
-    let (main, producers, consumers) = (actor(), records::Workload::new(&actor), [actor(), actor()]);
+    let main = actor();
+    let producers = records::Workload::new(&actor);
+    let consumers = [actor(), actor()];
     if (1..NEVER).contains(&shape.upgrade_at) && main.one_in(2) {
         all.push(Box::pin(operator::raise_level(actor())));
     }

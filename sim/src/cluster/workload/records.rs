@@ -93,7 +93,9 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout, patience, batch_bytes, batch_records: 3 };
-    let (mut producers, mut sent, mut pending) = (SortedMap::new(), 0, JoinSet::new());
+    let mut producers = SortedMap::new();
+    let mut sent = 0;
+    let mut pending = JoinSet::new();
     let order = LastCommitted::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
@@ -126,7 +128,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
 /// Writes to one partition so often that its commits never pause for the round trip to a distant node.
 async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
     let producer = Arc::new(Producer::new(Arc::clone(&manager), FIRST_TOPIC, ProducerSettings::default()));
-    let (mut sent, mut pending) = (0, JoinSet::new());
+    let mut sent = 0;
+    let mut pending = JoinSet::new();
     while !actor.is_over() {
         if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
             sent += 1;
@@ -187,7 +190,8 @@ pub(super) async fn send(
             None => producer.send(record).await,
         }
     };
-    let (began, clock) = (actor.moment().now, Instant::now());
+    let began = actor.moment().now;
+    let clock = Instant::now();
     let sending = async {
         match sending.await {
             // The single attempt has failed, which only a change of the leader excuses.
@@ -201,8 +205,8 @@ pub(super) async fn send(
     };
     match actor.call_with(Needs::Commit(topic.clone()), sending).await {
         Ok(Err(error)) => {
-            let (needs, failure) =
-                (Needs::SteadyLeaders(topic), Some(format!("a record has failed: {error}")));
+            let needs = Needs::SteadyLeaders(topic);
+            let failure = Some(format!("a record has failed: {error}"));
             actor.report_call(began, needs, failure);
         }
         Ok(Ok(written)) => match written.offset.filter(|_| acks == Acks::All) {

@@ -48,7 +48,8 @@ pub(super) async fn govern(actor: Actor) {
 }
 
 async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
-    let (name, mut grants) = (programs().principal, grants_of_programs());
+    let name = programs().principal;
+    let mut grants = grants_of_programs();
     let resource = actor.pick([Resource::Key, Resource::Lock, Resource::Topic, Resource::Group]);
     match actor.below(6) {
         0 | 1 => return operator.revoke(Revocation::Name(name)).await,
@@ -66,7 +67,8 @@ async fn suspend(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
 
 /// Gives the programs the grants that they need, and sometimes one that they do not.
 async fn restore(actor: &Actor, operator: &Client) {
-    let (name, needed) = (programs().principal, grants_of_programs());
+    let name = programs().principal;
+    let needed = grants_of_programs();
     let attempt = || async {
         let policy = operator.policy().await?;
         if policy.revocations().any(|it| *it == Revocation::Name(name)) {

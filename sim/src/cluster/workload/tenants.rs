@@ -42,7 +42,8 @@ fn tenants() -> [Holder; 3] {
 
 /// Returns whether the application passes the checks of restricted clients on to the key-value store.
 pub(super) fn are_served(app: &impl Application) -> bool {
-    let (caller, grants) = (programs().principal, Grant::all(Access::Read, ""));
+    let caller = programs().principal;
+    let grants = Grant::all(Access::Read, "");
     app.coordinates() && app.machine().authorizer().query(&Permissions::new(&caller, &grants), b"key").is_ok()
 }
 
@@ -108,8 +109,8 @@ async fn haunt(actor: Actor) {
             Request::Query { query: KEYS[0].0.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
         ];
-        let (ghost, request) =
-            (actor.open(Caller::Node(removed)), actor.pick(requests).expect("there are two"));
+        let ghost = actor.open(Caller::Node(removed));
+        let request = actor.pick(requests).expect("there are two");
         if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
             actor.before(Phase::Over, ghost.request(&address, request)).await
         {
@@ -132,7 +133,8 @@ struct Tenant {
 
 impl Tenant {
     fn new(actor: Actor, own: usize) -> Tenant {
-        let (holder, scout) = (tenants()[own], actor.open(Caller::Client));
+        let holder = tenants()[own];
+        let scout = actor.open(Caller::Client);
         let rival = tenants()
             .into_iter()
             .find(|other| other.principal != holder.principal)
@@ -250,7 +252,8 @@ impl Tenant {
         let ask = |ask| Request::Ask { partition, epoch: None, ask };
         let question = match self.actor.below(5) {
             0 => {
-                let (topic, version) = (partition.topic, u32::MAX);
+                let topic = partition.topic;
+                let version = u32::MAX;
                 let stale = Metadata::ConfigureTopic {
                     topic,
                     version,
@@ -265,7 +268,8 @@ impl Tenant {
                     .ok();
             }
             1 => {
-                let (timeout, records) = (Duration::from_secs(1), "invalid".into());
+                let timeout = Duration::from_secs(1);
+                let records = "invalid".into();
                 Question::Plain(PartitionRequest::Produce(Produce {
                     acks: Acks::All,
                     timeout,

@@ -34,11 +34,14 @@ impl Decay {
     ) -> Option<Decay> {
         let (segment, start) = folder.locate(&batch.records, 1)?;
         if !is_hole {
-            let (at, lost) = (start + batch.records.len() / 2, vec![(partition, batch.first)]);
+            let at = start + batch.records.len() / 2;
+            let lost = vec![(partition, batch.first)];
             return Some(Decay { segment, at, is_hole, lost });
         }
         // Only the store knows which batches it has moved into that write. So a copy of it is damaged first.
-        let (copy, at, mut lost) = (folder.duplicate(), start - 3, Vec::new());
+        let copy = folder.duplicate();
+        let at = start - 3;
+        let mut lost = Vec::new();
         let mut store = resume(&copy, owner).ok()?;
         copy.settle();
         copy.garble(&segment, at);

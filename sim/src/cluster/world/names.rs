@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
-        let (two, moved) =
-            (Names { are_two: true, ..Names::default() }, Names { have_moved: true, ..Names::default() });
+        let two = Names { are_two: true, ..Names::default() };
+        let moved = Names { have_moved: true, ..Names::default() };
         let addresses = [two.own(3), two.listed(2, 3), moved.own(3)];
         for address in addresses {
             assert_eq!(Address::of(&address.name()), address);

@@ -42,9 +42,11 @@ pub(super) struct Roster {
 
 impl Roster {
     pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
-        let (shape, latest) = (scenario.shape.clone(), app.releases());
+        let shape = scenario.shape.clone();
+        let latest = app.releases();
         let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
-        let (stopped, (joined, upgraded, retired, returned)) = ([shape.nodes + 1].into(), Default::default());
+        let stopped = [shape.nodes + 1].into();
+        let (joined, upgraded, retired, returned) = Default::default();
         Roster { shape, upgrades, latest, joined, upgraded, stopped, retired, returned }
     }
 
@@ -134,7 +136,9 @@ impl Roster {
 
     /// Returns the configuration of a process with this feature level.
     pub(super) fn config(&self, host: u64, features: u16, names: Names, gossips_at: SocketAddr) -> Config {
-        let (shape, id, address) = (&self.shape, self.id(host), names.own(host).name());
+        let shape = &self.shape;
+        let id = self.id(host);
+        let address = names.own(host).name();
         let peers = match self.joined.get(&host) {
             Some((_, peers)) => peers.iter().filter(|peer| **peer != address).cloned().collect(),
             None => shape.peers(host).into_iter().map(|peer| names.listed(host, peer).name()).collect(),

@@ -144,7 +144,8 @@ impl Fleet {
     pub(super) fn install(&mut self, host: u64, mut installed: Host) {
         self.stop(host);
         let durable = installed.disk.recover().expect("memory does not fail");
-        let (config, binary) = (installed.config.clone(), installed.binary.clone());
+        let config = installed.config.clone();
+        let binary = installed.binary.clone();
         let level = config.limits.feature_level_max;
         self.narrate(
             host,

@@ -92,7 +92,8 @@ pub(super) fn operate(fleet: &mut Fleet) {
             actions.extend(vec![action; weight]);
         }
     }
-    let (template, mistakes) = (draw_template(fleet), fleet.pick(&[0, 0, 0, 10, 25]));
+    let template = draw_template(fleet);
+    let mistakes = fleet.pick(&[0, 0, 0, 10, 25]);
     let mut operator =
         Operator { fleet, template, mistakes, used_ids: BTreeSet::new(), tokens: Tokens::default() };
     let founders = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);

@@ -41,7 +41,8 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
             );
         }
         4 | 5 => {
-            let (node, address) = (fleet.pick(&[node, next]), address(fleet.draw_host()));
+            let node = fleet.pick(&[node, next]);
+            let address = address(fleet.draw_host());
             return Request::AddMember { node, address, votes: fleet.draws.chance(1, 2) };
         }
         6 => return Request::HandOver { to: Some(node) },

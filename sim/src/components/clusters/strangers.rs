@@ -77,9 +77,11 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
 
 /// A member neither admits a node that is joining another cluster, nor forgets that cluster when it is refused there.
 fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
-    let (from, address) = (node_id(STRANGER), address(STRANGER));
+    let from = node_id(STRANGER);
+    let address = address(STRANGER);
     let cluster = VoterSet::new([from].into()).expect("not empty");
-    let (to, token) = (fleet.node(host).id(), Token::new(1));
+    let to = fleet.node(host).id();
+    let token = Token::new(1);
     let own = fleet.node(host).status().formation;
     if !matches!(own, FormationState::Formed(_)) {
         return;
@@ -104,10 +106,13 @@ fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
 
 fn draw(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Message> {
     let node = fleet.node(host);
-    let (to, own, term, leads) =
-        (node.id(), node.lineage(), node.standing().map(|it| it.term), node.has_committed_in_its_term());
+    let to = node.id();
+    let own = node.lineage();
+    let term = node.standing().map(|it| it.term);
+    let leads = node.has_committed_in_its_term();
     let founders = node.status().formation.cluster().cloned();
-    let (address, dialed) = (address(from.value()), address(host));
+    let dialed = address(host);
+    let address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
     lineages.push("00000000beef.0.0".parse().expect("a valid lineage"));
     Some(match kind {
@@ -119,8 +124,11 @@ fn draw(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Messag
         }
         Kind::Lineage => {
             lineages.retain(|lineage| Some(*lineage) != own);
-            let (lineage, origin) = (fleet.pick(&lineages), fleet.draws.below(3));
-            let (founders, is_answer, knows_recipient) = (fleet.pick(&[None, founders]), false, true);
+            let lineage = fleet.pick(&lineages);
+            let origin = fleet.draws.below(3);
+            let founders = fleet.pick(&[None, founders]);
+            let is_answer = false;
+            let knows_recipient = true;
             extension(
                 from,
                 GREETING,

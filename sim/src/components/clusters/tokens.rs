@@ -87,8 +87,8 @@ impl Tokens {
 
 fn draw(fleet: &mut Fleet, host: u64) -> Request {
     let node = fleet.draw_node().value();
-    let (key, replaces) =
-        ([fleet.pick(&[1, 1, 1, 1, 2, 3]); 32], fleet.pick(&[None, Some(node), Some(node)]));
+    let key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
+    let replaces = fleet.pick(&[None, Some(node), Some(node)]);
     let newcomer = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
     match fleet.draws.below(40) {
         0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]).to_owned())),

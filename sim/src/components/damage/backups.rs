@@ -191,7 +191,8 @@ fn copy(choices: &mut Stream, intact: &[u8], fate: Fate, is_of_cluster: bool) ->
         pieces.remove(below(choices, pieces.len()));
     }
     // The checksums begin with the number of the format, minus one.
-    let (mut file, mut checksum) = (header.to_vec(), u64::from(header[8] - 1));
+    let mut file = header.to_vec();
+    let mut checksum = u64::from(header[8] - 1);
     for body in pieces.iter().map(codec::encode) {
         checksum = xxh3_64_with_seed(&body, checksum);
         file.extend(to_u64(body.len()).to_le_bytes());

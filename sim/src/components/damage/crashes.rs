@@ -45,7 +45,8 @@ fn interrupt(
     let Some((operation, later)) = operations.split_first() else { return Ok(()) };
     lose_segment(run, disk, history);
     for point in 0.. {
-        let (copy, mut history) = (disk.duplicate(), history.clone());
+        let copy = disk.duplicate();
+        let mut history = history.clone();
         let mut store = resume(copy.attach())?;
         copy.settle();
         match *operation {

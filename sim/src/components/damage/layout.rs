@@ -33,7 +33,8 @@ pub(super) fn remove(disk: &SimFolder, name: &str) {
 
 /// Returns the records of a segment, up to the first invalid header.
 pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
-    let (mut records, mut at) = (Vec::new(), FIRST_RECORD);
+    let mut records = Vec::new();
+    let mut at = FIRST_RECORD;
     let mut previous = None;
     while let Some(header) = segment.get(at..at + RECORD_HEADER_BYTES) {
         let length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));

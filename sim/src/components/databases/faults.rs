@@ -86,7 +86,8 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
     let host = cluster.hosts.get_mut(&id).expect("one of the three");
     match step {
         Step::Write => {
-            let (count, bytes_max) = (random.between(1, 30), *pick(random, &[10, 600, 2000]));
+            let count = random.between(1, 30);
+            let bytes_max = *pick(random, &[10, 600, 2000]);
             cluster.write(count, bytes_max);
         }
         Step::Query => {
@@ -220,7 +221,8 @@ fn foreign(host: &Host, random: &mut Stream) -> Tables {
         if index == usable {
             stored.restore(&snapshot).expect("it is its own");
         }
-        let (context, command) = (Context::new(LogIndex::new(index), 1), command(random, 100));
+        let context = Context::new(LogIndex::new(index), 1);
+        let command = command(random, 100);
         assert_eq!(stored.waits_for(&command), None);
         let is_applied = if index > 1 && random.chance(1, 8) {
             stored.tamper(&context, &command)

@@ -106,7 +106,8 @@ fn recover(host: &mut Host, random: &mut Stream, marks: &mut Counts) -> Result<S
 }
 
 fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
-    let (owner, mut backup) = (host.owner(), Vec::new());
+    let owner = host.owner();
+    let mut backup = Vec::new();
     back_up_with(&mut host.log, Some(machine), &owner, OnGap::Fail, &mut backup).expect("it has its state");
     backup
 }
@@ -145,7 +146,9 @@ fn try_restore(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError>
 
 /// Restores a backup in the middle of a query. The database must be new.
 fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
-    let (mut stored, owner, copy) = (host.open()?, host.owner(), backup.to_vec());
+    let mut stored = host.open()?;
+    let owner = host.owner();
+    let copy = backup.to_vec();
     let query = stored.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
     let (sender, result) = mpsc::channel();
     host.disk.state().during_read = Some(Box::new(move || {

@@ -31,7 +31,8 @@ impl World {
     }
 
     pub(super) fn join(&mut self) {
-        let (session, partitions) = (self.next_entry(None).index, self.count());
+        let session = self.next_entry(None).index;
+        let partitions = self.count();
         let [commit_interval, hand_over_within] =
             [self.random.between(1, 2500), HAND_OVER].map(Duration::from_millis);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
@@ -221,7 +222,8 @@ impl World {
     }
 
     fn read(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
-        let (id, partition) = (PartitionId { topic: self.topic, number }, self.partitions.get(&number));
+        let id = PartitionId { topic: self.topic, number };
+        let partition = self.partitions.get(&number);
         let request = reader.request(1000, Duration::ZERO);
         let step =
             partition.map(|partition| reader.answered(id, partition.epoch, partition.answer(&request)));

@@ -29,8 +29,10 @@ impl Partition {
     pub(super) fn append(&mut self, name: u64, count: u32) {
         let all: Vec<Record> =
             (0..count).map(|place| Record { key: None, value: format!("{name}.{place}").into() }).collect();
-        let (first, epoch, time, records) =
-            (self.end(), self.epoch, WallSeconds::UNKNOWN, records::encode(&all));
+        let first = self.end();
+        let epoch = self.epoch;
+        let time = WallSeconds::UNKNOWN;
+        let records = records::encode(&all);
         self.batches.push(Batch { first, epoch, count, stamp: None, time, records });
         self.known_end = None;
     }
@@ -43,7 +45,8 @@ impl Partition {
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
     pub(super) fn elect_uncleanly(&mut self, random: &mut Stream) -> Vec<Bytes> {
-        let (before, end) = (self.values(), self.any_boundary(random));
+        let before = self.values();
+        let end = self.any_boundary(random);
         if self.other.is_empty() || random.chance(1, 2) {
             self.other = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
         }
@@ -73,7 +76,8 @@ impl Partition {
     }
 
     pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
-        let (start, end) = (self.start, self.known_end.unwrap_or(self.end()));
+        let start = self.start;
+        let end = self.known_end.unwrap_or(self.end());
         let PartitionRequest::Consume(consume) = request else {
             return Ok(Answer::Offsets {
                 start,

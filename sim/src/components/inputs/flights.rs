@@ -33,7 +33,8 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     assert_eq!(first_difference(&flight), None, "an intact recording does not replay");
     let outputs: Vec<usize> =
         (0..flight.steps.len()).filter(|at| matches!(flight.steps[*at], Step::Output(_))).collect();
-    let (at, other) = (*pick(draws, &outputs), *pick(draws, &outputs));
+    let at = *pick(draws, &outputs);
+    let other = *pick(draws, &outputs);
     let is_same = flight.steps[at] == flight.steps[other];
     flight.steps[at] = if is_same { Step::Settled } else { flight.steps[other].clone() };
     assert_eq!(first_difference(&flight), Some(at), "a replay misses a changed output");

@@ -65,7 +65,8 @@ pub(super) fn draw_grant(draws: &mut Stream) -> Grant {
 
 /// Draws a range and checks which keys it contains. Also returns its start.
 fn draw_range(draws: &mut Stream) -> (&'static str, Range) {
-    let (start, end) = (pick(draws, &KEYS).0, pick(draws, &KEYS).0);
+    let start = pick(draws, &KEYS).0;
+    let end = pick(draws, &KEYS).0;
     let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match draws.below(4) {
         0 => (start, Range::key(start), &|key| key == start),
         1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
@@ -81,7 +82,8 @@ fn draw_range(draws: &mut Stream) -> (&'static str, Range) {
 }
 
 fn allows(grants: &[Grant], access: Access, range: Range) -> bool {
-    let (caller, authorizer) = (Caller::Client.into(), KeyValue::default().authorizer());
+    let caller = Caller::Client.into();
+    let authorizer = KeyValue::default().authorizer();
     let permissions = Permissions::new(&caller, grants);
     let verdict = match access {
         Access::Read => authorizer.query(&permissions, &Query::Count(range).encode()),

@@ -60,7 +60,8 @@ impl Single {
     }
 
     fn drain(&mut self) -> Vec<Reply> {
-        let (mut inputs, mut replies) = (VecDeque::new(), Vec::new());
+        let mut inputs = VecDeque::new();
+        let mut replies = Vec::new();
         loop {
             while let Some(output) = self.node.poll() {
                 if let Some(ring) = &mut self.ring {

@@ -26,7 +26,8 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         _ => Vec::new(),
     };
     changes.extend((0..30).map(|_| draw_change(draws)));
-    let (mut single, mut model) = (Single::start(Seed::new(draws.draw())), Model::default());
+    let mut single = Single::start(Seed::new(draws.draw()));
+    let mut model = Model::default();
     for change in changes {
         match (model.apply(&change), single.ask(envelope::request(CHANGE_POLICY, &change))) {
             (Ok(()), Reply::Done { .. }) => {}

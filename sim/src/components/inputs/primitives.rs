@@ -35,10 +35,13 @@ fn check_tape(draws: &mut Stream) {
 
 /// A shared map behaves like an ordered one, and a change does not affect its copies.
 fn check_map(draws: &mut Stream) {
-    let (mut map, mut model) = (SharedMap::default(), SortedMap::new());
+    let mut map = SharedMap::default();
+    let mut model = SortedMap::new();
     for _ in 0..32 {
-        let (copy, before) = (map.clone(), model.clone());
-        let (key, value) = (draws.below(8), draws.below(3));
+        let copy = map.clone();
+        let before = model.clone();
+        let key = draws.below(8);
+        let value = draws.below(3);
         if value == 0 {
             assert_eq!(map.remove(&key), model.remove(&key), "wrong removed value");
         } else {

@@ -16,7 +16,8 @@ const BASE64: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012345
 const LINE_BREAKS: [&str; 8] = ["\n", "\r\n", " ", "", "\\n", "\n    ", "\", \"", "%0A"];
 
 pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    let (before, after) = (draw_harmless(draws), draw_harmless(draws));
+    let before = draw_harmless(draws);
+    let after = draw_harmless(draws);
     let quote = |value: &str| format!("{before}: {value} is wrong: {after}");
     assert_eq!(redact(&quote("it")), quote("it"), "harmless text was redacted");
     let (secret, placeholder) = if draws.chance(1, 6) {

@@ -47,7 +47,8 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
 /// A binary runs the versions that it supports of its own state machine. Otherwise the error says what it supports.
 fn check_rules(draws: &mut Stream) {
     let name = *pick(draws, &["", "shop", "store"]);
-    let (latest, version) = (*pick(draws, &[2, 3]), *pick(draws, &[1, 2, 3, 4]));
+    let latest = *pick(draws, &[2, 3]);
+    let version = *pick(draws, &[1, 2, 3, 4]);
     let Err(error) = Rules::new(name, 2..=latest).check(&RulesInForce::new("store", version)) else {
         return assert!(
             name == "store" && (2..=latest).contains(&version),

@@ -66,8 +66,8 @@ impl Case {
             has_diverged: false,
         };
         let mut random = Seed::new(seed).stream("link", 0);
-        let (round_trip, record_bytes) =
-            (Duration::from_millis(random.between(2, 201)), 1000 << random.below(7));
+        let round_trip = Duration::from_millis(random.between(2, 201));
+        let record_bytes = 1000 << random.below(7);
         let queue = Duration::from_millis(10 << random.below(10));
         let neighbor = match (corner.transfer, random.chance(1, 2)) {
             (Transfer::CatchUp, _) => None,

@@ -90,7 +90,8 @@ impl Cluster {
             (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
         );
         config.partitioning = Some(Partitioning::default());
-        let (seams, own_client) = (self.environment(host, Some(PORT)), self.environment(host, None));
+        let seams = self.environment(host, Some(PORT));
+        let own_client = self.environment(host, None);
         let (storage, mut durable) = self.media.entry(host).or_default().open();
         let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
@@ -147,7 +148,8 @@ impl Cluster {
         let partitions = manager(self.near_client()).await;
         let election = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
-            let (epoch, election) = (metadata.partition(partition)?.epoch, Election::Unclean(id(host)));
+            let epoch = metadata.partition(partition)?.epoch;
+            let election = Election::Unclean(id(host));
             Some(Command::ElectLeader { partition, epoch, election })
         };
         let operator = self.open_client(host, Caller::Operator);

@@ -80,7 +80,8 @@ impl fmt::Display for Measured {
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let (case, seed) = (Case::of(seed), Seed::new(seed));
+    let case = Case::of(seed);
+    let seed = Seed::new(seed);
     let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
     let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
     let (holds, result) = match measured {
@@ -119,7 +120,8 @@ async fn run(case: Case, seed: Seed) -> Measured {
     };
     let term = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
-    let (before, mut missing) = (cluster.wire.sent(to_far), case.payload());
+    let before = cluster.wire.sent(to_far);
+    let mut missing = case.payload();
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
         let heard = timeout(case.start_limit(), cluster.has_heard_leaders(FAR_NODE, case.partitions)).await;
@@ -142,7 +144,8 @@ async fn run(case: Case, seed: Seed) -> Measured {
         () = keep_writing(&client, &mut slowest_write) => {}
         () = pass_on_panics(&mut neighbors) => {}
     }
-    let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
+    let took = began.elapsed();
+    let sent = cluster.wire.sent(to_far) - before;
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
@@ -202,13 +205,15 @@ async fn keep_writing(client: &Client, slowest: &mut Duration) {
 
 async fn produce(partitions: Arc<PartitionManager>, case: Case) {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
-    let (producer, mut sends) = (Arc::new(Producer::new(partitions, TOPIC, settings)), JoinSet::new());
+    let producer = Arc::new(Producer::new(partitions, TOPIC, settings));
+    let mut sends = JoinSet::new();
     let value = Bytes::from(vec![7; to_usize(case.record_bytes)]);
     let callers = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partitions)).clamp(1, case.records());
     for (caller, partition) in
         (0..callers).flat_map(|caller| (0..case.partitions).map(move |number| (caller, number)))
     {
-        let (producer, record) = (Arc::clone(&producer), Record { key: None, value: value.clone() });
+        let producer = Arc::clone(&producer);
+        let record = Record { key: None, value: value.clone() };
         sends.spawn(async move {
             for _ in 0..(case.records() - caller).div_ceil(callers) {
                 producer.send_to(partition, record.clone()).await.expect("a record is written");

@@ -84,10 +84,11 @@ impl Neighbor {
 /// Writes one record of some bytes to each of some partitions, however long that takes.
 fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
-    let (producer, value) =
-        (Arc::new(Producer::new(partitions, NEIGHBOR_TOPIC, settings)), Bytes::from(vec![7; bytes]));
+    let producer = Arc::new(Producer::new(partitions, NEIGHBOR_TOPIC, settings));
+    let value = Bytes::from(vec![7; bytes]);
     let write = |number| {
-        let (producer, record) = (Arc::clone(&producer), Record { key: None, value: value.clone() });
+        let producer = Arc::clone(&producer);
+        let record = Record { key: None, value: value.clone() };
         async move { _ = producer.send_to(number, record).await.expect("a record is written or waits") }
     };
     (0..count).map(write).collect()

@@ -17,7 +17,8 @@ use crate::components::wire::Wire;
 
 /// Starts the producers and consumers of the topic.
 pub(super) async fn start(cluster: &Cluster, far: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
-    let (quiet, near) = (Quiet { case, wire: cluster.wire.clone() }, manager(cluster.near_client()).await);
+    let quiet = Quiet { case, wire: cluster.wire.clone() };
+    let near = manager(cluster.near_client()).await;
     let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far))]);
     if case.transfer == Transfer::Consume {
         tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far)));
@@ -43,9 +44,11 @@ impl Quiet {
     /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
     /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
     async fn promptly(&self, what: &str, bytes: u64, call: impl Future<Output = ()>) {
-        let (began, before) = (Instant::now(), self.sent_beside());
+        let began = Instant::now();
+        let before = self.sent_beside();
         call.await;
-        let (took, beside) = (began.elapsed(), self.sent_beside() - before);
+        let took = began.elapsed();
+        let beside = self.sent_beside() - before;
         let on_link = self.case.time_of((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + beside);
         let limit = Duration::from_millis(350) + self.case.round_trip * 3 + on_link;
         assert!(

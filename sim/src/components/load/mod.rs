@@ -130,7 +130,8 @@ fn quiet_commit(world: &mut World) {
 
 fn busy_commits(world: &mut World) {
     let [leader, follower, _] = world.roles();
-    let (until, before) = (world.processes.now + SECOND, world.heartbeats);
+    let until = world.processes.now + SECOND;
+    let before = world.heartbeats;
     while world.processes.now < until {
         world.write(leader, 0, 10);
     }
@@ -145,8 +146,8 @@ fn pause(world: &mut World) {
     for _ in 0..10 {
         world.rest(3_000_000, 4_000_000);
         let [leader, followers @ ..] = world.roles();
-        let (standing, pause) =
-            (world.processes.node(leader).standing(), Duration::from_millis(world.random.between(100, 900)));
+        let standing = world.processes.node(leader).standing();
+        let pause = Duration::from_millis(world.random.between(100, 900));
         world.processes.get(leader).busy_until = world.processes.now + pause;
         world.pass(pause + world.latency * 2);
         let follows =

@@ -63,7 +63,8 @@ impl World {
 
     pub(super) fn restart(&mut self, id: NodeId) {
         let durable = self.disks.entry(id).or_default().recover().expect("memory does not fail");
-        let (seed, now) = (Seed::new(self.random.draw()), self.processes.now);
+        let seed = Seed::new(self.random.draw());
+        let now = self.processes.now;
         let machine = NodeMachine::start(config(id, self.limits), seed, durable, KeyValue::default(), now);
         self.processes.start(id, machine.expect("a sound disk"));
         self.processes.connect(id);
@@ -89,8 +90,8 @@ impl World {
         if self.cut_off.contains(&from) || self.cut_off.contains(&to) {
             return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
         }
-        let (now, delay) =
-            (self.processes.now, self.latency * saturating_u32(self.random.between(50, 100)) / 100);
+        let now = self.processes.now;
+        let delay = self.latency * saturating_u32(self.random.between(50, 100)) / 100;
         let arrival = self.links.entry((from, to)).or_insert(now);
         *arrival = (now + delay).max(*arrival);
         self.processes.schedule(

@@ -49,7 +49,8 @@ impl Keys {
     }
 
     pub(super) fn draw_command(&self, draws: &mut Stream) -> Bytes {
-        let (key, value) = (pick(draws, &self.names).clone(), pick(draws, &self.values).clone());
+        let key = pick(draws, &self.names).clone();
+        let value = pick(draws, &self.values).clone();
         let mut transaction = match draws.below(40) {
             0..=7 => return Command::Put { key, value }.encode(),
             8..=15 => Transaction::new().when(key, Test::Value(value)).otherwise(self.draw_operation(draws)),
@@ -66,7 +67,8 @@ impl Keys {
     }
 
     fn draw_operation(&self, draws: &mut Stream) -> Operation {
-        let (key, value) = (pick(draws, &self.names).clone(), pick(draws, &self.values).clone());
+        let key = pick(draws, &self.names).clone();
+        let value = pick(draws, &self.values).clone();
         match draws.below(8) {
             0 => Operation::Delete(draw_range(draws)),
             1 => Operation::Scan(self.draw_scan(draws)),

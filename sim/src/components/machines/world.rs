@@ -113,7 +113,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (time, level) = (self.time, self.steady.level());
+        let time = self.time;
+        let level = self.steady.level();
         match self.draws.below(100) {
             0 => self.raise_level(),
             1 | 2 => {
@@ -187,7 +188,8 @@ impl World {
     }
 
     fn open(&mut self) {
-        let (owner, lifetime) = (self.draw_stamp(), Duration::from_secs(*pick(&mut self.draws, &[1, 2, 60])));
+        let owner = self.draw_stamp();
+        let lifetime = Duration::from_secs(*pick(&mut self.draws, &[1, 2, 60]));
         let is_full = self.steady.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
         let evicts = is_full && self.steady.level() < SESSIONS_END;
         for session in self.sessions.values_mut() {

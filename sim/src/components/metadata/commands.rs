@@ -16,7 +16,8 @@ pub(super) fn command(draws: &mut Stream, metadata: &Metadata, index: LogIndex) 
     let node = any_node(draws);
     let record = metadata.node(node);
     let epoch = stale(draws, record.map_or(0, |record| record.epoch.value()));
-    let (epoch, seen) = (NodeEpoch::new(epoch), record.map_or(index, |record| record.changed));
+    let epoch = NodeEpoch::new(epoch);
+    let seen = record.map_or(index, |record| record.changed);
     match draws.below(20) {
         0..=2 => Command::RegisterNode(registration(draws, metadata, node)),
         3..=5 => Command::UnfenceNode { node, epoch, seen, applied: index },

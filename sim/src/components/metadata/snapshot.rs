@@ -55,7 +55,8 @@ impl Snapshot {
             6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + draws.below(2)),
             7 => drop(self.names.pop_first()),
             _ => {
-                let (original, target) = (near(draws, &record.replicas), near(draws, &record.replicas));
+                let original = near(draws, &record.replicas);
+                let target = near(draws, &record.replicas);
                 record.reassignment = Some(Box::new(Reassignment { original, target }));
             }
         }

@@ -43,7 +43,8 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
             let count = usize::try_from(draws.below(8)).expect("small");
             members.check_ring(key, count);
             members.check_rendezvous(key, count, &before);
-            let (from, to) = (before.ring.owner(key), members.ring.owner(key));
+            let from = before.ring.owner(key);
+            let to = members.ring.owner(key);
             let covering = ranges.iter().filter(|range| covers(range, hash::place(key)));
             let reported = covering.map(|range| (range.from.as_deref(), range.to.as_deref()));
             assert!(reported.eq((from != to).then_some((from, to))), "{ranges:?} is wrong for key {key}");
@@ -70,7 +71,8 @@ impl Members {
             return;
         }
         let batch: Vec<RingNode> = (0..draws.between(1, 3)).map(|_| any_node(draws)).collect();
-        let (mut nodes, mut rendezvous) = (self.nodes.clone(), self.rendezvous.clone());
+        let mut nodes = self.nodes.clone();
+        let mut rendezvous = self.rendezvous.clone();
         let expected = batch.iter().try_for_each(|node| {
             let is_valid = node.weight > 0 && nodes.insert(node.id.clone(), node.clone()).is_none();
             let result = rendezvous.add(node.clone());

@@ -78,7 +78,8 @@ impl Group {
     }
 
     fn draw_body(&mut self, slot: usize) -> Body {
-        let (at, commit) = (self.position(slot), self.position(slot));
+        let at = self.position(slot);
+        let commit = self.position(slot);
         let ballot = Ballot { last: at, commit, transfer: self.draws.chance(1, 2) };
         let verdict = Verdict { granted: self.draws.chance(1, 2), commit };
         let context = Bytes::from(vec![0; *pick(&mut self.draws, &[0, 1, 24])]);
@@ -106,7 +107,8 @@ impl Group {
     }
 
     fn offer_snapshot(&mut self, slot: usize) {
-        let (at, term) = (self.position(slot), self.position(slot).term);
+        let at = self.position(slot);
+        let term = self.position(slot).term;
         let (membership, is_sound) = draw_decoded(&mut self.draws);
         let Member { id, raft, .. } = &self.members[slot];
         let has_position =

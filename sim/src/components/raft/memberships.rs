@@ -82,7 +82,8 @@ pub(super) fn check_changes(draws: &mut Stream) {
     let mut membership = Membership::of_voters(model.keys().copied());
     let mut outgoing = None;
     for round in 8..48 {
-        let (change, term) = (draw_change(draws, 2 * size), Term::new(round / 8));
+        let change = draw_change(draws, 2 * size);
+        let term = Term::new(round / 8);
         let expected = match &change {
             Change::Leave => outgoing.is_some().then(|| model.clone()),
             Change::Steps(steps) => after(&model, steps, term).filter(|_| outgoing.is_none()),

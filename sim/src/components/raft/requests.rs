@@ -89,7 +89,8 @@ impl Group {
         if member.writes.iter().any(|write| write.snapshot.is_some()) {
             return;
         }
-        let (at, membership) = (member.raft.applied_position(), member.raft.membership().clone());
+        let at = member.raft.applied_position();
+        let membership = member.raft.membership().clone();
         member.disk.snapshot = Snapshot { at, membership: membership.clone(), state: Bytes::new() };
         member.disk.entries.retain(|entry| entry.at.index > at.index);
         let retained = self.draws.below(3);
@@ -100,7 +101,9 @@ impl Group {
     fn transfer_snapshot(&mut self, slot: usize) {
         let sender = &mut self.members[slot];
         let Some(to) = sender.transfers.pop_first() else { return };
-        let (from, term, snapshot) = (sender.id, sender.raft.standing().term, sender.disk.snapshot.clone());
+        let from = sender.id;
+        let term = sender.raft.standing().term;
+        let snapshot = sender.disk.snapshot.clone();
         self.settle(slot_of(to));
         let receiver = &mut self.members[slot_of(to)];
         let verdict = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);

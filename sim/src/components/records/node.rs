@@ -138,7 +138,8 @@ impl World {
 
     fn set_fenced(&mut self, node: NodeId, is_fenced: bool) {
         let record = self.metadata.node(node).expect("the node is registered");
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         let command = if is_fenced {
             Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead }
         } else {

@@ -42,7 +42,8 @@ impl World {
             let log = replica.log();
             assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
             for offset in host.log.start..replica.high_watermark().value() {
-                let (has, committed) = (host.log.at(offset), self.committed.get(&offset).copied());
+                let has = host.log.at(offset);
+                let committed = self.committed.get(&offset).copied();
                 if has.is_some_and(|(epoch, _)| epoch < self.baseline) {
                     continue;
                 }

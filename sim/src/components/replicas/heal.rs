@@ -74,7 +74,8 @@ impl World {
     }
 
     fn lose(&mut self, host: usize) {
-        let (node, record) = (self.hosts[host].node, self.record());
+        let node = self.hosts[host].node;
+        let record = self.record();
         let is_needed = record.in_sync.contains(&node) || record.eligible.contains(&node);
         let min_in_sync = self.history.last().map_or(0, |view| view.min_in_sync);
         let are_enough = min_in_sync < usize::from(FACTOR);

@@ -147,7 +147,8 @@ impl Host {
 
     /// Returns what a replica reads from the disk when it starts.
     pub(super) fn stored(&self) -> Stored {
-        let (start, end) = (Offset::new(self.log.start), Offset::new(self.log.end()));
+        let start = Offset::new(self.log.start);
+        let end = Offset::new(self.log.end());
         Stored {
             log: Extent::stored(start, end),
             epochs: self.log.epochs(),

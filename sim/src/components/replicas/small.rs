@@ -89,7 +89,8 @@ impl Small {
     }
 
     fn of_host(&self, host: usize, into: &mut Vec<Event>) {
-        let (world, left) = (&self.world, &self.left);
+        let world = &self.world;
+        let left = &self.left;
         let node = &world.hosts[host];
         let last = world.history.len() - 1;
         if node.is_up && node.session.is_some() && node.seen < last {
@@ -162,7 +163,8 @@ impl SmallWorld for Small {
     }
 
     fn happen(&mut self, event: &Event) {
-        let (world, left) = (&mut self.world, &mut self.left);
+        let world = &mut self.world;
+        let left = &mut self.left;
         match *event {
             Event::Produce(host) => {
                 left.records -= 1;

@@ -82,7 +82,8 @@ impl World {
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
         let until = self.now + patience;
         let count = u32::try_from(count).expect("a few");
-        let (stamp, time) = (None, WallSeconds::default());
+        let stamp = None;
+        let time = WallSeconds::default();
         replica.produce(Produce { request, acks, until, count, stamp, time, records });
         if acks != Acks::None {
             self.asked.insert(request, PendingProduce { host, acks, values });
@@ -172,7 +173,8 @@ impl World {
                 self.settle(to);
             }
             Packet::Alter(alteration) => {
-                let (leader_epoch, epoch) = (alteration.leader_epoch, alteration.epoch);
+                let leader_epoch = alteration.leader_epoch;
+                let epoch = alteration.epoch;
                 let to = host_of(alteration.leader);
                 if let Err(refusal) = self.commit_metadata(Command::AlterPartition(alteration)) {
                     self.send(Packet::Refused { to, leader_epoch, epoch, refusal });
@@ -195,7 +197,8 @@ impl World {
                 node.synced = log;
                 node.checkpoint = committed;
                 replica.written(mark);
-                let (node, end) = (node.node, node.synced.end());
+                let end = node.synced.end();
+                let node = node.node;
                 self.narrate(|| format!("  node {node} has synced up to {end}"));
             }
             None if node.is_dirty => {
@@ -304,8 +307,9 @@ impl World {
     }
 
     fn move_partition(&mut self) {
-        let (partition, epoch, moves) =
-            (self.partition, self.record().epoch, self.record().reassignment.is_some());
+        let partition = self.partition;
+        let epoch = self.record().epoch;
+        let moves = self.record().reassignment.is_some();
         if moves && self.draws.chance(1, 2) {
             let view = self.history.last().expect("the topic is there");
             let are_few = view.partition.in_sync.len() < view.min_in_sync;
@@ -339,7 +343,8 @@ impl World {
         let Some(record) = self.metadata.node(node).filter(|record| record.state == NodeState::Active) else {
             return;
         };
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         if self.draws.chance(1, 3) {
             let _ = self.commit_metadata(Command::BeginShutdown { node, epoch, seen });
         }

@@ -192,7 +192,8 @@ impl World {
 
     /// Commits an election, and returns whether it was accepted.
     pub(super) fn elect(&mut self, election: Election) -> bool {
-        let (partition, epoch) = (self.partition, self.record().epoch);
+        let partition = self.partition;
+        let epoch = self.record().epoch;
         self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok()
     }
 
@@ -337,14 +338,18 @@ impl World {
     pub(super) fn fence(&mut self, host: usize, reason: FenceReason) {
         let node = self.hosts[host].node;
         let Some(record) = self.metadata.node(node) else { return };
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         let _ = self.commit_metadata(Command::FenceNode { node, epoch, seen, reason });
     }
 
     pub(super) fn unfence(&mut self, host: usize) {
-        let (node, session) = (self.hosts[host].node, self.hosts[host].session);
+        let node = self.hosts[host].node;
+        let session = self.hosts[host].session;
         let Some(record) = self.metadata.node(node) else { return };
-        let (epoch, seen, state) = (record.epoch, record.changed, record.state);
+        let epoch = record.epoch;
+        let seen = record.changed;
+        let state = record.state;
         if session == Some(epoch) && state == NodeState::Fenced {
             let _ = self.commit_metadata(Command::UnfenceNode { node, epoch, seen, applied: self.index });
         }

@@ -241,7 +241,8 @@ fn difference(found: &Durable, expected: &Durable) -> String {
             .map(|snapshot| (snapshot.at, snapshot.state.len(), xxh3_64(&snapshot.state)))
     };
     let entries = |durable: &Durable| {
-        let (first, last) = (durable.entries.first(), durable.entries.last());
+        let first = durable.entries.first();
+        let last = durable.entries.last();
         (first.map(|entry| entry.at), last.map(|entry| entry.at), durable.entries.len())
     };
     let parts = [

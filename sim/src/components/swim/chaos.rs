@@ -285,7 +285,8 @@ fn describe(world: &World) -> String {
         let others: Vec<String> = swim
             .members()
             .map(|seen| {
-                let (id, epoch) = (seen.record.id, seen.record.epoch.incarnation());
+                let id = seen.record.id;
+                let epoch = seen.record.epoch.incarnation();
                 format!(
                     "{id}:{:?}@{epoch} for {} s, {} bytes",
                     seen.state,

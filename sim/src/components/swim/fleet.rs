@@ -30,7 +30,8 @@ fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
 /// seeds.
 pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
     let mut draws = Seed::new(seed).stream("start apart", 0);
-    let (groups, size) = (between(&mut draws, 2, 3), between(&mut draws, 2, 6));
+    let groups = between(&mut draws, 2, 3);
+    let size = between(&mut draws, 2, 6);
     let members = groups * size;
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
@@ -91,7 +92,8 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
 /// If it lasts less than the whole timeout, they declare no member dead.
 pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     let mut draws = Seed::new(seed).stream("cut off", 0);
-    let (members, few) = (between(&mut draws, 12, 30), between(&mut draws, 1, 2));
+    let members = between(&mut draws, 12, 30);
+    let few = between(&mut draws, 1, 2);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
     world.keeps = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));

@@ -204,7 +204,8 @@ impl Small {
 
     fn arrive(&mut self, packet: &Packet) {
         let Packet { from, to, what } = packet.clone();
-        let (from_id, via) = (id_of(from), address_of(from));
+        let from_id = id_of(from);
+        let via = address_of(from);
         let input = match what {
             PacketBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
             PacketBody::Question(call, question) => {

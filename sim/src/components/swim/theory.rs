@@ -122,7 +122,9 @@ pub fn is_dead_to_all(world: &World, member: usize) -> bool {
 #[must_use]
 pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
     let at_once = (members / 100).max(1);
-    let (mut rounds, mut waits, mut last) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
+    let mut waits = Vec::new();
+    let mut last = Vec::new();
     let mut run = 0;
     while rounds.len() < crashes {
         let mut world = World::new(Setting::new(members, seed.wrapping_mul(1_000_003).wrapping_add(run)));
@@ -167,7 +169,8 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
         ),
     ];
     if !last.is_empty() {
-        let (half, most) = (quantile(&last, 0.5), quantile(&last, 0.99));
+        let half = quantile(&last, 0.5);
+        let most = quantile(&last, 0.99);
         gates.push(Gate {
             name: "crash known to all, periods p50 / p99".to_owned(),
             expected: "(reported)".to_owned(),
@@ -389,7 +392,8 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
     let each_second = (members / 20 / 60).max(1);
-    let (mut down, mut next) = (SortedMap::<u64, Vec<usize>>::new(), 3);
+    let mut down = SortedMap::<u64, Vec<usize>>::new();
+    let mut next = 3;
     for second in 0..minutes * 60 {
         for _ in 0..each_second {
             if world.swim(next).is_some() {

@@ -112,8 +112,8 @@ impl Plan {
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
     fn hinder_removal(&mut self, stream: &mut Stream, node: u64, now: u64, ends: u64) {
-        let (nodes, begins) =
-            (self.nodes, now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now));
+        let nodes = self.nodes;
+        let begins = now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now);
         if nodes > self.founders && stream.chance(1, 2) {
             return self.add(Window {
                 id: 0,

@@ -139,8 +139,12 @@ impl NetworkFaults {
         let distance =
             self.distant.filter(|(host, _)| (from == *host) != (to == *host)).map_or(0, |(_, micros)| micros);
         let delay = distance + self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
-        let (mut overtakes, mut again, mut damage, mut misdelivered_to) = (false, None, None, None);
-        let (mut late, mut dropped) = (0, None);
+        let mut overtakes = false;
+        let mut again = None;
+        let mut damage = None;
+        let mut misdelivered_to = None;
+        let mut late = 0;
+        let mut dropped = None;
         for window in &self.active {
             let stream = self.choices.stream(Draw::Fault, window.id * 10_000 + path);
             let kind = window.fault.kind();
@@ -211,7 +215,8 @@ fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began:
     if !from.is_node() || !to.is_node() {
         return false;
     }
-    let (from, to) = (from.0, to.0);
+    let from = from.0;
+    let to = to.0;
     match fault {
         Fault::Partition { island } => island.contains(&from) != island.contains(&to),
         Fault::OneWay { from: deaf, to: dumb } => (from, to) == (*deaf, *dumb),
@@ -284,11 +289,14 @@ mod tests {
         let copies = window(2, Fault::Duplication { permille: 500 });
         let both = [loss.clone(), copies.clone()];
         let fates = |faults: &[Window]| {
-            let (mut network_faults, mut effects) = (network_faults(faults), Effects::default());
+            let mut network_faults = network_faults(faults);
+            let mut effects = Effects::default();
             (0..200).map(|_| network_faults.fate(Host(1), Host(2), 9, 0, &mut effects)).collect::<Vec<Fate>>()
         };
         let is_lost = |fate: &Fate| matches!(fate, Fate::Dropped(_));
-        let (all, without_copies, without_loss) = (fates(&both), fates(&[loss]), fates(&[copies]));
+        let all = fates(&both);
+        let without_copies = fates(&[loss]);
+        let without_loss = fates(&[copies]);
         for place in 0..200 {
             assert_eq!(is_lost(&all[place]), is_lost(&without_copies[place]));
             assert!(is_lost(&all[place]) || all[place] == without_loss[place], "copies as without the loss");

@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
-        let (mut disk, mut choices) = (disk(), Seed::new(1).stream("cut", 0));
+        let mut disk = disk();
+        let mut choices = Seed::new(1).stream("cut", 0);
         disk.cut(Cut::Killed, &mut choices);
         assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
         disk.cut(Cut::Lost, &mut choices);
@@ -104,10 +105,12 @@ mod tests {
 
     #[test]
     fn power_loss_preserves_durable_records() {
-        let (mut has_gap, mut has_tail) = (false, false);
+        let mut has_gap = false;
+        let mut has_tail = false;
         for seed in 0..100 {
             let mut choices = Seed::new(seed).stream("cut", 0);
-            let (mut torn, mut reordered) = (disk(), disk());
+            let mut torn = disk();
+            let mut reordered = disk();
             torn.cut(Cut::Torn, &mut choices);
             reordered.cut(Cut::Reordered, &mut choices);
             assert!((4..=9).contains(&torn.records().len()));

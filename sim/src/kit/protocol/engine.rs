@@ -101,7 +101,8 @@ pub(super) struct Run<'a, P: Protocol> {
 
 impl<P: Protocol> Run<'_, P> {
     fn new(protocol: P, scenario: &Scenario, trace: Trace) -> Run<'_, P> {
-        let (setting, seed) = (protocol.setting(), scenario.root());
+        let setting = protocol.setting();
+        let seed = scenario.root();
         Run {
             network: Network::new(seed.child("network", 0), scenario.nodes, &setting),
             protocol,
@@ -226,7 +227,8 @@ impl<P: Protocol> Run<'_, P> {
         let recovered_by = self.setting.recovered_by * MILLISECOND;
         for (number, request) in (1..).zip(&self.world.requests) {
             if request.reply.is_none() && request.called.as_nanos() >= recovered_by {
-                let (at, input) = (request.called, &request.input);
+                let at = request.called;
+                let input = &request.input;
                 let what = format!("request {number}, sent at {at}, was never answered: {input:?}");
                 return Err(Violation::new(Violation::LIVENESS, what));
             }

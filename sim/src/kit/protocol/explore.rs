@@ -240,7 +240,8 @@ impl<P: Explorable> Small<P> {
         match event {
             Event::Start => (1..=self.nodes()).try_for_each(|node| self.start(node))?,
             Event::Request(hash) => {
-                let (request, called) = (self.request(hash), self.client_time());
+                let request = self.request(hash);
+                let called = self.client_time();
                 self.left.requests -= 1;
                 self.world.requests.push(Request { input: request.input.clone(), called, reply: None });
                 self.world.assert_has(request.to);
@@ -298,7 +299,8 @@ impl<P: Explorable> Small<P> {
 
     /// Starts a process. The syncs and timers of the previous one are gone.
     fn start(&mut self, number: u64) -> Verdict {
-        let (now, nodes) = (self.world.now, self.nodes());
+        let now = self.world.now;
+        let nodes = self.nodes();
         self.syncs.retain(|sync| sync.node != number);
         self.world.node(number).start(&self.protocol, number, nodes, now, Seed::new(0));
         self.drain(number)
@@ -401,7 +403,8 @@ impl<P: Explorable> Small<P> {
         match event {
             Event::Start => "all nodes start".to_owned(),
             Event::Request(hash) => {
-                let (request, number) = (self.request(hash), self.world.requests.len() + 1);
+                let request = self.request(hash);
+                let number = self.world.requests.len() + 1;
                 format!("request {number} arrives at node {}: {:?}", request.to, request.input)
             }
             Event::Arrive(hash) => message(hash, "arrives"),
@@ -428,7 +431,8 @@ impl<P: Explorable> SmallWorld for Small<P> {
         if self.world.processes().next().is_none() {
             return vec![Event::Start];
         }
-        let (left, mut events) = (self.left, Vec::new());
+        let left = self.left;
+        let mut events = Vec::new();
         let tears = self.protocol.survives(FaultKind::TornWrites);
         for (number, node) in (1..).zip(&self.world.nodes) {
             if left.kills > 0 {

@@ -89,7 +89,8 @@ impl<P: Protocol> Run<'_, P> {
         for _ in 0..OUTPUTS_MAX {
             let Some(running) = &mut self.world.node(number).running else { return Ok(()) };
             let Some(output) = running.machine.poll() else {
-                let (protocol, machine) = (&self.protocol, &running.machine);
+                let protocol = &self.protocol;
+                let machine = &running.machine;
                 self.trace.draw(|picture| picture.runs(now, number, protocol.describe(machine)));
                 self.set_timer(number);
                 return self.protocol.check(&self.world);
@@ -137,7 +138,8 @@ impl<P: Protocol> Run<'_, P> {
                 }
             }
             Action::Reply { to, reply } => {
-                let (path, message) = ((Host(number), Host::CLIENTS), self.message(Host(number)));
+                let path = (Host(number), Host::CLIENTS);
+                let message = self.message(Host(number));
                 drawing::reply(&self.trace, now, message, to, &reply);
                 if let [Some(at), _] = self.network.send(path, now, &mut self.report.effects) {
                     self.queue.push(at, Event::Reply { message, to, reply });
@@ -150,7 +152,8 @@ impl<P: Protocol> Run<'_, P> {
     /// Sends a message or a request to a node.
     pub(super) fn send(&mut self, from: Host, to: u64, input: Input<P>) {
         self.world.assert_has(to);
-        let (now, message) = (self.world.now, self.message(from));
+        let now = self.world.now;
+        let message = self.message(from);
         drawing::send(&self.trace, now, message, to, &input);
         let arrivals = self.network.send((from, Host(to)), now, &mut self.report.effects);
         if arrivals[0].is_none() {
@@ -163,7 +166,8 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     fn sync(&mut self, number: u64, input: Input<P>) {
-        let (now, range) = (self.world.now, &self.setting.sync_micros);
+        let now = self.world.now;
+        let range = &self.setting.sync_micros;
         let mut micros = self.choices.stream(Draw::Disk, number).between(range.start, range.end);
         let node = self.world.node(number);
         if let Some(place) = node.slow

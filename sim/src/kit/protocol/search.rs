@@ -108,7 +108,8 @@ pub fn shrink<P: Protocol>(
     runs_max: u64,
 ) -> Option<Shrunk<Scenario, Violation>> {
     let violation = run(protocol, scenario, Trace::off()).violation?;
-    let (rule, nodes) = (violation.rule.clone(), protocol.setting().nodes);
+    let rule = violation.rule.clone();
+    let nodes = protocol.setting().nodes;
     let fails = |scenario: &Scenario| {
         if !nodes.contains(&scenario.nodes) {
             return None;
@@ -146,7 +147,8 @@ pub fn inevitable<P: Protocol + Sync>(
 pub fn as_test(shrunk: &Shrunk<Scenario, Violation>) -> String {
     let Violation { rule, what } = &shrunk.violation;
     let rule = rule.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-    let (seed, what) = (shrunk.scenario.seed, what.replace('\n', " "));
+    let seed = shrunk.scenario.seed;
+    let what = what.replace('\n', " ");
     let scenario = shrunk.scenario.to_line();
     format!("/// {what}\n#[test]\nfn seed_{seed}_keeps_{rule}() {{\n    passes(r#\"{scenario}\"#);\n}}\n")
 }

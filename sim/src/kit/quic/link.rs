@@ -68,7 +68,8 @@ impl LinkSocket {
     fn accept(&self, from: SocketAddr, packet: &[u8]) {
         let Some((sent, packet)) = packet.split_first_chunk::<8>() else { return };
         let Some((delay, datagram)) = packet.split_first_chunk::<8>() else { return };
-        let (sent, delay) = (u64::from_le_bytes(*sent), u64::from_le_bytes(*delay));
+        let sent = u64::from_le_bytes(*sent);
+        let delay = u64::from_le_bytes(*delay);
         // The hosts run one after the other in each tick, so a datagram can arrive before the time when it was sent.
         let due = sent.max(sim_nanos()).saturating_add(delay.saturating_mul(1000));
         self.datagrams.deliver(from, self.mailbox.address, due, datagram);

@@ -118,7 +118,8 @@ impl Network {
     /// If there are more than 60 hosts.
     #[must_use]
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
-        let (seed, hosts) = (Seed::new(seed), hosts.into_iter().map(Into::into).collect::<Arc<[String]>>());
+        let seed = Seed::new(seed);
+        let hosts = hosts.into_iter().map(Into::into).collect::<Arc<[String]>>();
         let nodes = to_u64(hosts.len());
         assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts exceed the limit of {NODES_MAX_LARGE}");
         let network_faults =
@@ -203,7 +204,8 @@ impl Network {
         })?;
         let socket = self.socket(host, port)?;
         let (server, client) = tls::configure(self.seed, &self.hosts)?;
-        let (server, client) = (self.server_config(server)?, self.client_config(client)?);
+        let server = self.server_config(server)?;
+        let client = self.client_config(client)?;
         let config = tls::endpoint_config(self.seed, number, self.next_number());
         let runtime = Arc::new(TokioRuntime);
         let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;

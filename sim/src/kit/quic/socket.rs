@@ -105,7 +105,8 @@ impl Datagrams {
             let host = |address: SocketAddr| post.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
             (host(from), host(to))
         };
-        let (length, bytes) = (datagram.len(), xxh3_64(datagram));
+        let length = datagram.len();
+        let bytes = xxh3_64(datagram);
         let now = sim_nanos();
         let fate =
             lock(&self.network_faults).fate(source, destination, length, now, &mut lock(&self.effects));
@@ -177,7 +178,9 @@ impl AsyncUdpSocket for SimSocket {
 
     /// Sends a datagram. Never fails, because a UDP sender does not learn that its datagram was lost.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (from, to, now) = (self.address, transmit.destination, sim_nanos());
+        let from = self.address;
+        let to = transmit.destination;
+        let now = sim_nanos();
         self.datagrams.send(from, to, transmit.contents, |delay, datagram| {
             self.datagrams.deliver(from, to, now + delay * 1000, datagram);
         });

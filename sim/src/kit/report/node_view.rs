@@ -118,7 +118,8 @@ impl NodeView {
         let mut more = 0;
         for (place, (partition, replica)) in replicas.iter().enumerate() {
             let record = &replica.view().partition;
-            let (high_watermark, log) = (replica.high_watermark(), replica.log());
+            let high_watermark = replica.high_watermark();
+            let log = replica.log();
             if place == 0 {
                 self.epoch = number(record.leader_epoch.value());
                 self.high_watermark = number(high_watermark.value());

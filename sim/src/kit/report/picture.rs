@@ -150,7 +150,8 @@ impl Picture {
     pub fn lines(&self, from: u64, to: u64) -> Vec<String> {
         let events = self.events.iter().filter(|event| (from..to).contains(&event.at));
         let line = |event: &Event| {
-            let (seconds, micros) = (event.at / 1_000_000, event.at % 1_000_000);
+            let seconds = event.at / 1_000_000;
+            let micros = event.at % 1_000_000;
             format!("{seconds:>4}.{micros:06} s  {:<9} {:<8} {}", event.lane, event.kind.name(), event.text)
         };
         events.map(line).collect()
@@ -252,7 +253,8 @@ impl Picture {
         if begins {
             let lanes = fault.target().map_or_else(|| fault.nodes(), |node| vec![node]);
             let lanes = lanes.into_iter().map(Lane::Node).collect();
-            let (kind, text) = (fault.kind().to_string(), fault.to_string());
+            let kind = fault.kind().to_string();
+            let text = fault.to_string();
             self.bands.push(Band { id, kind, begins: at, ends: None, lanes, text });
         } else if let Some(band) = self.bands.iter_mut().rfind(|band| band.id == id) {
             band.ends = Some(at);

@@ -26,7 +26,9 @@ mod tests {
 
     #[test]
     fn messages_on_a_link_are_fifo_unless_reordered() {
-        let (mut arrivals, there, back) = (Arrivals::default(), (Host(1), Host(2)), (Host(2), Host(1)));
+        let mut arrivals = Arrivals::default();
+        let there = (Host(1), Host(2));
+        let back = (Host(2), Host(1));
         let sent = [(there, 50, false), (there, 30, false), (there, 10, true), (back, 20, false)];
         let arrive = sent.map(|(path, at, overtakes)| arrivals.schedule(path, at, overtakes));
         assert_eq!(arrive, [50, 51, 10, 20]);

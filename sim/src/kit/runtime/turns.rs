@@ -136,7 +136,8 @@ mod tests {
         let turns = Turns::new(Seed::new(seed).stream("turns", 0));
         let order = Arc::new(Mutex::new(Vec::new()));
         for thread in 0..3 {
-            let (own, order) = (turns.clone(), Arc::clone(&order));
+            let own = turns.clone();
+            let order = Arc::clone(&order);
             turns.start(move || {
                 for _ in 0..10 {
                     lock(&order).push(thread);

@@ -48,7 +48,8 @@ impl Fingerprint {
 
     fn mix(&mut self, word: u64) {
         let product = u128::from(self.0 ^ word ^ Self::BEGINNING) * u128::from(Self::FACTOR);
-        let (low, high) = (product & u128::from(u64::MAX), product >> 64);
+        let low = product & u128::from(u64::MAX);
+        let high = product >> 64;
         self.0 = self.0.rotate_left(29) ^ u64::try_from(low ^ high).expect("the halves have 64 bits");
     }
 }

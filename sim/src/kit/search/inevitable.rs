@@ -79,7 +79,9 @@ impl Args for Question {
 
 impl FromArgMatches for Question {
     fn from_arg_matches(given: &ArgMatches) -> Result<Question, clap::Error> {
-        let (intervals, cuts, draws) = (value(given, "times"), value(given, "cuts"), value(given, "draws"));
+        let intervals = value(given, "times");
+        let cuts = value(given, "cuts");
+        let draws = value(given, "draws");
         Ok(Question { intervals, cuts, draws, jobs: value(given, "jobs"), ignored: BTreeSet::new() })
     }
 
@@ -152,7 +154,8 @@ impl Answer {
         );
         for share in &self.shares {
             let bar = "█".repeat(to_usize(share.failed * WIDTH / draws.max(1)));
-            let (seconds, percent) = (share.at.as_secs_f64(), self.percent(*share));
+            let seconds = share.at.as_secs_f64();
+            let percent = self.percent(*share);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
         }
         match self.step {
@@ -201,7 +204,8 @@ fn highest_step(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
 /// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
 fn is_beyond_chance(before: Share, after: Share, draws: u64) -> bool {
     let wide = u128::from;
-    let (rise, both) = (wide(after.failed.saturating_sub(before.failed)), wide(before.failed + after.failed));
+    let rise = wide(after.failed.saturating_sub(before.failed));
+    let both = wide(before.failed + after.failed);
     let all = 2 * wide(draws);
     rise * rise * all > 9 * both * all.saturating_sub(both)
 }

@@ -114,7 +114,8 @@ impl Subject for Member {
 
     /// Starts with a member that owns its partitions, because random steps would rarely get that far.
     fn start(seed: u64) -> Member {
-        let (keys, partitions) = (GroupKeys::new("workers", "jobs"), u32::try_from(seed % 4).unwrap() + 1);
+        let keys = GroupKeys::new("workers", "jobs");
+        let partitions = u32::try_from(seed % 4).unwrap() + 1;
         let group = Group::join(keys.clone(), SESSION, GroupSettings::default(), partitions, Instant::ORIGIN);
         let mut member =
             Member { group, keys, store: KeyValue::default(), index: SESSION, started: Vec::new() };

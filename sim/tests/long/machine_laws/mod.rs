@@ -120,7 +120,8 @@ impl<S: Subject> Player<S> {
         self.now = deadline.max(self.now);
         self.machine.handle_timeout(self.now);
         self.drain();
-        let (next, now) = (self.machine.deadline(), self.now);
+        let next = self.machine.deadline();
+        let now = self.now;
         assert!(next.is_none_or(|next| next > now), "law 4: {next:?} is not after {now:?}");
     }
 

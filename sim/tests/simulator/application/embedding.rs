@@ -18,7 +18,8 @@ fn records_in_flight_complete() {
         let ready = world.resource("ready", 0);
         let count = ready.clone();
         world.start(async move |host: Host| {
-            let (terminated, node) = (host.terminated(), host.node(KeyValue::default()).await?);
+            let terminated = host.terminated();
+            let node = host.node(KeyValue::default()).await?;
             let partitions =
                 Arc::new(PartitionManager::open(node.client().clone(), PartitionSettings::default()).await?);
             partitions.wait_for_nodes(3).await;
@@ -28,10 +29,8 @@ fn records_in_flight_complete() {
             terminated.await;
             let mut sends = JoinSet::new();
             for number in 0..100 {
-                let (producer, record) = (
-                    Arc::clone(&producer),
-                    Record { key: Some(number.to_string().into()), value: vec![7; 20_000].into() },
-                );
+                let producer = Arc::clone(&producer);
+                let record = Record { key: Some(number.to_string().into()), value: vec![7; 20_000].into() };
                 sends.spawn(
                     async move { producer.send(record).await.expect("a record in flight is written") },
                 );
@@ -54,8 +53,11 @@ fn lock_passes_on_at_a_shutdown() {
         let holders = world.resource("holders", Vec::new());
         let log = holders.clone();
         world.start(async move |host: Host| {
-            let (id, node, log) = (host.id(), host.node(KeyValue::default()).await?, log.clone());
-            let (client, is_cancelled) = (node.client().clone(), log.clone());
+            let id = host.id();
+            let node = host.node(KeyValue::default()).await?;
+            let log = log.clone();
+            let client = node.client().clone();
+            let is_cancelled = log.clone();
             let work = tokio::spawn(async move {
                 let guard = client.lock("work", seconds(60)).await?;
                 log.update(|log| log.push(id));
@@ -82,7 +84,8 @@ fn lock_passes_on_at_a_shutdown() {
 fn retry_loops_end_at_a_shutdown() {
     Simulation::new(3).seeds(0..2).run(async |world: World| {
         world.start(async |host: Host| {
-            let (node, mut tasks) = (host.node(KeyValue::default()).await?, JoinSet::new());
+            let node = host.node(KeyValue::default()).await?;
+            let mut tasks = JoinSet::new();
             for writes in [false, true] {
                 let client = node.client().clone();
                 tasks.spawn(async move {

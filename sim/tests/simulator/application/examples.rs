@@ -30,7 +30,8 @@ fn one_instance_is_active_for_each_token_and_another_takes_over() {
         let storage = world.resource("storage", one_active::Storage::default());
         let remote = storage.clone();
         world.start(async move |host: Host| {
-            let (id, node) = (host.id(), host.node(KeyValue::default()).await?);
+            let id = host.id();
+            let node = host.node(KeyValue::default()).await?;
             let send = async |token, request| {
                 let call = remote.call(move |storage| {
                     assert!(
@@ -70,8 +71,8 @@ fn every_job_is_done_although_workers_fail() {
             Ok(jobs::run(host.node(jobs::state_machine()).await?, perform).await?)
         });
 
-        let (client, tasks) =
-            (world.client(), BTreeSet::from_iter((0..30).map(|number| format!("task {number}"))));
+        let client = world.client();
+        let tasks = BTreeSet::from_iter((0..30).map(|number| format!("task {number}")));
         for task in &tasks {
             jobs::submit(&client, task).await?;
         }

@@ -18,7 +18,9 @@ fn pause_stops_spawned_tasks_but_not_their_clock() {
         let ticks = world.resource("ticks", [Vec::new(), Vec::new()]);
         let log = ticks.clone();
         world.start(async move |host: Host| {
-            let (log, began, place) = (log.clone(), Instant::now(), usize::from(host.id() == 2));
+            let log = log.clone();
+            let began = Instant::now();
+            let place = usize::from(host.id() == 2);
             let ticker = async move {
                 loop {
                     sleep(millis(100)).await;
@@ -178,8 +180,10 @@ fn stopped_host_stays_down_and_a_process_that_returns_is_restarted() {
 #[test]
 fn call_of_an_isolated_host_times_out_and_runs_after_its_crash() {
     passes(1, async |world: World| {
-        let (database, results) = (world.resource("database", 0), Arc::new(Mutex::new(Vec::new())));
-        let (remote, seen) = (database.clone(), Arc::clone(&results));
+        let database = world.resource("database", 0);
+        let results = Arc::new(Mutex::new(Vec::new()));
+        let remote = database.clone();
+        let seen = Arc::clone(&results);
         world.isolate(1);
         world.start(async move |_: Host| {
             let mut calls = tokio::task::JoinSet::new();
@@ -208,7 +212,8 @@ fn minority_of_a_partition_cannot_write_but_reaches_resources() {
         let results = world.resource("results", Vec::new());
         let remote = results.clone();
         world.start(async move |host: Host| {
-            let (id, node) = (host.id(), host.node(KeyValue::default()).await?);
+            let id = host.id();
+            let node = host.node(KeyValue::default()).await?;
             sleep(seconds(4)).await;
             let is_written = node.client().with_timeout(seconds(2)).put("key", "").await.is_ok();
             remote.call(move |results| results.push((id, is_written))).await?;
@@ -282,7 +287,8 @@ impl StateMachine for Echo {
 fn command_that_looks_like_a_ticket_arrives_unchanged_and_may_be_repeated() {
     passes(1, async |world: World| {
         world.start(async |host: Host| Ok(host.node(Echo(0)).await?.stopped().await?));
-        let (client, command) = (world.client(), Bytes::from([1_u64, 2, 3].map(u64::to_le_bytes).concat()));
+        let client = world.client();
+        let command = Bytes::from([1_u64, 2, 3].map(u64::to_le_bytes).concat());
         for _ in 0..2 {
             assert!(client.propose(command.clone()).await?.answer.starts_with(&command));
         }

@@ -64,7 +64,8 @@ fn other_threads_and_other_simulations_keep_the_real_ones() {
         let order = || format!("{:?}", HashSet::<u64>::from_iter(0..20));
         let on_thread =
             || std::thread::scope(|scope| scope.spawn(|| (is_real(), order())).join().expect("no panic"));
-        let (first, second) = (on_thread(), on_thread());
+        let first = on_thread();
+        let second = on_thread();
         assert!(first.0 && first.1 != second.1 && !is_real());
         Ok(())
     });

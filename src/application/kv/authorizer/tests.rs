@@ -14,7 +14,8 @@ fn allows(grants: &[Grant], transaction: &Transaction) -> bool {
 
 fn may_read(grants: &[Grant], keys: Range) -> bool {
     let caller: Principal = "shop.client".parse().unwrap();
-    let (after, scan) = (LogIndex::default(), Scan::of(keys.clone()));
+    let after = LogIndex::default();
+    let scan = Scan::of(keys.clone());
     let queries =
         [Query::Scan(scan.clone()), Query::Count(keys.clone()), Query::Watch { range: keys, after }];
     let verdicts = queries.map(|it| query(&Permissions::new(&caller, grants), &it.encode()).is_ok());
@@ -50,7 +51,8 @@ fn every_part_of_a_transaction_needs_its_permission() {
         assert!(!allows(&grants, &allowed.clone().otherwise(operation.clone())), "{operation:?}");
     }
     let caller: Principal = "shop.client".parse().unwrap();
-    let (permissions, key) = (Permissions::new(&caller, &grants), Bytes::from("read/a"));
+    let permissions = Permissions::new(&caller, &grants);
+    let key = Bytes::from("read/a");
     let exchange = Command::CompareAndSet { key: key.clone(), expected: None, value: key.clone() };
     let commands = [Command::Get { key }.encode(), exchange.encode(), "\u{7f}".into()];
     assert_eq!(commands.map(|bytes| command(&permissions, &bytes).is_ok()), [true, false, false]);
@@ -58,8 +60,8 @@ fn every_part_of_a_transaction_needs_its_permission() {
 
 #[test]
 fn system_keys_need_the_grant_for_their_lock_or_group() {
-    let (lock, group) =
-        (|name| Range::prefix(Queue::Lock.prefix(name)), |name| GroupKeys::new(name, "orders"));
+    let lock = |name| Range::prefix(Queue::Lock.prefix(name));
+    let group = |name| GroupKeys::new(name, "orders");
     let keys = [Grant::new(Access::Write, Resource::Key, "")];
     assert!(may_read(&keys, Range::all()));
     assert!(![lock("shop/a"), group("shop/a").positions()].into_iter().any(|range| may_read(&keys, range)));

@@ -115,7 +115,8 @@ impl Archive {
 
     /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
-        let (mut end, mut is_sound) = (self.reader.revision.calls, true);
+        let mut end = self.reader.revision.calls;
+        let mut is_sound = true;
         while self.calls < end {
             let middle = self.calls.midpoint(end);
             match self.record_after(middle)? {

@@ -342,7 +342,9 @@ impl Engine {
 
     /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
     pub(super) fn gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
-        let (view, stamp, at) = (self.view()?, &self.stamp, self.at);
+        let view = self.view()?;
+        let stamp = &self.stamp;
+        let at = self.at;
         Ok(Some(match stamp.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
             Phase::Void => StateGap::Foreign,
@@ -429,7 +431,8 @@ impl Engine {
     /// Makes a call at the head of the database.
     pub(super) fn append(&mut self, mut call: Call) -> DatabaseResult<Bytes> {
         call.make(self.database()?)?;
-        let (answer, before) = (call.answer.clone(), self.stamp.head);
+        let answer = call.answer.clone();
+        let before = self.stamp.head;
         self.stamp.head = before.after(&call);
         self.version = Some(call.version);
         self.time = call.time;
@@ -537,7 +540,8 @@ impl Engine {
 
     /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
     fn keeps_for_receiver(&mut self, oldest: u64) -> bool {
-        let (allowance, retained) = (self.allowance(), self.stamp.journal_bytes);
+        let allowance = self.allowance();
+        let retained = self.stamp.journal_bytes;
         let space = if self.space.is_short(0) { allowance.space } else { u64::MAX };
         // One that has a view is judged as a reader.
         let is_costly = |_: &NodeId, receiver: &mut Receiver| {
@@ -610,7 +614,8 @@ impl Engine {
 
     /// Adds rows to the copy, and commits them.
     pub(super) fn add_rows(&mut self, rows: &[(Bytes, Bytes)], phase: Phase) -> DatabaseResult<()> {
-        let (version, mut length) = (self.head_version(), 0);
+        let version = self.head_version();
+        let mut length = 0;
         for (key, value) in rows {
             self.database()?.insert_as(version, key, value)?;
             length += key.len() + value.len();

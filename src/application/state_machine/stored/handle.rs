@@ -207,7 +207,8 @@ impl DatabaseHandle {
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let (reader, handle) = (self.read(|engine| engine.reader(DatabaseReader::Audit)), self.clone());
+        let reader = self.read(|engine| engine.reader(DatabaseReader::Audit));
+        let handle = self.clone();
         Box::new(move || {
             let reader = reader?;
             let digest = attempt(|| hash_rows(&reader));

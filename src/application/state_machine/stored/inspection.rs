@@ -60,7 +60,9 @@ impl Stored {
         if engine.is_trimming {
             return None;
         }
-        let (view, mut from, mut bytes) = (engine.committed().ok()?, 1, 0);
+        let view = engine.committed().ok()?;
+        let mut from = 1;
+        let mut bytes = 0;
         let head = unseal::<Stamp>(&view.journal(STAMP).ok()??.1)?.head.calls;
         // The last committed record always stays.
         while let Some((number, record)) = view.journal(from).ok()?.filter(|(number, _)| *number < head)

@@ -113,7 +113,8 @@ impl Stored {
     ///
     /// [`DatabaseError`] if the database fails, has rows that no node has written, or has an unknown format.
     pub fn open(database: impl Database) -> Result<Stored, DatabaseError> {
-        let (rules, authorizer) = (database.rules(), database.authorizer());
+        let rules = database.rules();
+        let authorizer = database.authorizer();
         let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::open(Box::new(database))?)));
         Ok(Stored { handle, rules, authorizer, is_found: AtomicBool::new(false) })
     }
@@ -221,7 +222,8 @@ impl Stored {
         let open = |engine: &mut Engine| {
             engine.is_current().then(|| engine.reader(DatabaseReader::Query)).transpose()
         };
-        let (reader, query) = (self.handle.read(open), Bytes::copy_from_slice(query));
+        let reader = self.handle.read(open);
+        let query = Bytes::copy_from_slice(query);
         Frozen::fallible(move || {
             let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
             reader

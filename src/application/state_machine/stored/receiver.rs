@@ -319,7 +319,8 @@ impl Engine {
         if !self.close_views()? {
             return Ok(false);
         }
-        let (directory, database) = (self.space.directory()?, self.database.as_mut().ok_or("it is closed")?);
+        let directory = self.space.directory()?;
+        let database = self.database.as_mut().ok_or("it is closed")?;
         database.install_file(&ReceivedFile::new(COPY, &|to| directory.rename(COPY, to)))?;
         self.fetch.wants_copy = false;
         self.load()?;

@@ -163,7 +163,8 @@ fn read_calls(
     until: u64,
     bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
-    let (mut calls, mut length) = (Vec::new(), 0);
+    let mut calls = Vec::new();
+    let mut length = 0;
     while let Some(next) = journal::calls_after(view, stamp, reached)?.filter(|next| !next.is_empty()) {
         for mut call in next {
             if reached.calls >= until || length >= bytes {
@@ -180,7 +181,9 @@ fn read_calls(
 
 /// Reads about `bytes` bytes of rows after a key.
 pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> DatabaseResult<RowsPiece> {
-    let (mut rows, mut length, mut is_last) = (Rows::new(), 0, true);
+    let mut rows = Rows::new();
+    let mut length = 0;
+    let mut is_last = true;
     reader.rows(after.as_deref(), |key, value| {
         is_last = length < bytes;
         if is_last {

@@ -23,7 +23,8 @@ impl Engine {
 
     /// Returns the last revision before the calls of the entry at `index`.
     fn revision_before(&mut self, index: LogIndex) -> DatabaseResult<Revision> {
-        let (view, mut revision) = (self.view()?, self.stamp.head);
+        let view = self.view()?;
+        let mut revision = self.stamp.head;
         while revision.index == index
             && let Some(record) = journal::record_after(&**view, revision.calls - 1)?
         {
@@ -84,10 +85,8 @@ impl DatabaseHandle {
     /// unless the log has led to them.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.with(|engine| {
-            let (mode, rows) = (
-                core::mem::replace(&mut engine.on_mismatch, OnMismatch::Fail),
-                engine.revision_before(context.index)?,
-            );
+            let mode = core::mem::replace(&mut engine.on_mismatch, OnMismatch::Fail);
+            let rows = engine.revision_before(context.index)?;
             if mode == OnMismatch::Fail || (mode == OnMismatch::Skip && engine.at == rows) {
                 return Ok(None);
             }

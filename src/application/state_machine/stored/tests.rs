@@ -258,7 +258,8 @@ fn long_journal_is_trimmed_in_several_rounds() {
 #[test]
 fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     let (stored, snapshot) = with_records();
-    let (mut stored, checkpoint) = (stored.journal_bytes(0), LogIndex::new(100));
+    let mut stored = stored.journal_bytes(0);
+    let checkpoint = LogIndex::new(100);
     stored.restore(&snapshot).unwrap();
     assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), checkpoint), Ok(None));
     for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
@@ -290,10 +291,12 @@ fn backup_fails_at_a_corrupt_record_only_if_that_may_follow_the_snapshot() {
 #[test]
 fn source_that_is_unchecked_or_behind_offers_nothing() {
     let (mut unchecked, _) = with_records();
-    let (mut receiver, snapshot) = (after(1..=1, &[]), unchecked.snapshot());
+    let mut receiver = after(1..=1, &[]);
+    let snapshot = unchecked.snapshot();
     unchecked.restore(&snapshot).unwrap();
     receiver.restore(&snapshot).unwrap();
-    let (to, checks) = (NodeId::new(1).unwrap(), Some(LogIndex::new(100)));
+    let to = NodeId::new(1).unwrap();
+    let checks = Some(LogIndex::new(100));
     let maintain =
         |piece| receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap();
     for source in [unchecked, after(1..=1, &[b"first"])] {
@@ -326,10 +329,12 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
 #[test]
 fn rows_are_anchored_only_if_their_version_is_known() {
     for version in [None, Some(1)] {
-        let ((source, snapshot), (mut receiver, _)) = (with_records(), with_records());
+        let (source, snapshot) = with_records();
+        let (mut receiver, _) = with_records();
         receiver.restore(&snapshot).unwrap();
         receiver.handle.lock().version = version;
-        let (to, checks) = (NodeId::new(1).unwrap(), Some(LogIndex::new(2)));
+        let to = NodeId::new(1).unwrap();
+        let checks = Some(LogIndex::new(2));
         let maintain = |piece| {
             receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap()
         };

@@ -60,7 +60,8 @@ impl Attackers {
         let (certificate, key) = cluster.client_files("attacker")?;
         let known = (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
         let config = config(&cluster.folder().join("ca.pem"), known)?;
-        let (mut tasks, acts) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+        let mut tasks = JoinSet::new();
+        let acts = Arc::new(AtomicU64::new(0));
         for address in cluster.addresses() {
             for _ in 0..ATTACKERS {
                 let attacker =

@@ -81,7 +81,8 @@ async fn measure(
     let of_other = |failure: Failure| Failure(format!("{}: {failure}", program.display()));
     let mut bench = Bench::start(cluster, options).await?;
     let mut other = Bench::start(other, options).await.map_err(of_other)?;
-    let (against, disk) = (program.display().to_string(), measure_disk(cluster).await?);
+    let against = program.display().to_string();
+    let disk = measure_disk(cluster).await?;
     if !options.json {
         println!("this build against {against}, in {} turns\n{disk}", options.turns);
         println!(

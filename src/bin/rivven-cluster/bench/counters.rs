@@ -109,8 +109,10 @@ impl Callgrind {
 fn totals_in(profiles: &str) -> [u64; 2] {
     let number = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
     let is_mimalloc = |function: &str| function.trim_start_matches('_').starts_with("mi_");
-    let (mut instructions, mut allocations) = (0, 0);
-    let (mut caller, mut callee) = ("", "");
+    let mut instructions = 0;
+    let mut allocations = 0;
+    let mut caller = "";
+    let mut callee = "";
     for line in profiles.lines() {
         caller = line.strip_prefix("fn=").unwrap_or(caller);
         callee = line.strip_prefix("cfn=").unwrap_or(callee);

@@ -170,8 +170,8 @@ async fn count_rows(
 /// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
 async fn run_bursts(load: &mut Load, work: Work, clients: u64, millis: u64) -> Result<u64, Failure> {
     let period = 80 + clients;
-    let (bursts, mut schedule) =
-        (millis.div_ceil(period), tokio::time::interval(Duration::from_millis(period)));
+    let bursts = millis.div_ceil(period);
+    let mut schedule = tokio::time::interval(Duration::from_millis(period));
     schedule.tick().await;
     for _ in 0..bursts {
         load.run(work, clients, Plan::Requests(clients)).await?;

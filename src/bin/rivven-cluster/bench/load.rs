@@ -109,16 +109,18 @@ pub struct Measured {
 
 impl Load {
     pub fn new(connections: Vec<Client>, keys: u64) -> Result<Load, Failure> {
-        let (managers, producers) = (Vec::new(), SortedMap::new());
+        let managers = Vec::new();
+        let producers = SortedMap::new();
         Ok(Load { connections, managers, producers, entropy: system_entropy()?, runs: 0, keys })
     }
 
     /// Writes every key once.
     pub async fn fill(&self) -> Result<(), Failure> {
-        let (mut callers, keys) = (JoinSet::new(), self.keys);
+        let mut callers = JoinSet::new();
+        let keys = self.keys;
         for number in 0..FILLERS {
-            let (client, mut choices) =
-                (of_caller(&self.connections, number)?, self.entropy.stream("fill", number));
+            let client = of_caller(&self.connections, number)?;
+            let mut choices = self.entropy.stream("fill", number);
             callers.spawn(async move {
                 for key in (number..keys).step_by(usize::try_from(FILLERS)?) {
                     write(&client, key, &mut choices).await?;
@@ -134,9 +136,11 @@ impl Load {
         self.prepare(work).await?;
         self.runs += 1;
         let pace = Pace::start(plan);
-        let (mut callers, tally) = (JoinSet::new(), Tally::new()?);
+        let mut callers = JoinSet::new();
+        let tally = Tally::new()?;
         for number in 0..clients {
-            let (pace, tally) = (Arc::clone(&pace), tally.clone());
+            let pace = Arc::clone(&pace);
+            let tally = tally.clone();
             let choices = self.entropy.child("run", self.runs).stream("caller", number);
             match work {
                 Work::Write | Work::Read => {
@@ -292,7 +296,8 @@ async fn consume(
 async fn write_records(producers: &[Arc<Producer>], partitions: u32, entropy: Seed) -> Result<(), Failure> {
     let mut callers = JoinSet::new();
     for number in 0..FILLERS {
-        let (producer, mut choices) = (of_caller(producers, number)?, entropy.stream("records", number));
+        let producer = of_caller(producers, number)?;
+        let mut choices = entropy.stream("records", number);
         callers.spawn(async move {
             for record in (number..RECORDS).step_by(usize::try_from(FILLERS)?) {
                 send(&producer, record % u64::from(partitions), &mut choices).await?;

@@ -35,7 +35,8 @@ fn cpu(path: &str) -> Result<f64, Failure> {
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let field =
         |number: usize| fields.split_whitespace().nth(number).and_then(|field| field.parse::<f64>().ok());
-    let (user, system) = (field(11), field(12));
+    let user = field(11);
+    let system = field(12);
     let ticks = user.zip(system).map(|(user, system)| user + system);
     Ok(ticks.ok_or_else(|| Failure(format!("cannot parse {path}")))? / TICKS_PER_SECOND)
 }
@@ -65,7 +66,8 @@ fn write_over(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure
         file.write_all_at(&block, offset)?;
     }
     file.sync_all()?;
-    let (mut latencies, mut offset) = (new_histogram()?, 0);
+    let mut latencies = new_histogram()?;
+    let mut offset = 0;
     let ends = Instant::now() + duration;
     while Instant::now() < ends {
         let began = Instant::now();

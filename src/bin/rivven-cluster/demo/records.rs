@@ -82,10 +82,13 @@ pub async fn play(
     partitions.create_topic(NewTopic::new(TOPIC, PARTITIONS)).await?;
     let partitions = Arc::new(partitions);
     let producer = Arc::new(Producer::new(partitions.clone(), TOPIC, ProducerSettings::default()));
-    let (next, outcomes) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(ProduceResults::default())));
+    let next = Arc::new(AtomicU64::new(0));
+    let outcomes = Arc::new(Mutex::new(ProduceResults::default()));
     let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
     for caller in 0..CALLERS {
-        let (next, outcomes, bar) = (next.clone(), outcomes.clone(), bar.clone());
+        let next = next.clone();
+        let outcomes = outcomes.clone();
+        let bar = bar.clone();
         callers.spawn(produce(producer.clone(), caller, *plan, next, outcomes, bar));
     }
     for round in 0..plan.rounds {

@@ -74,7 +74,8 @@ async fn work(shared: Arc<Shared>) {
         if number >= shared.commands {
             return;
         }
-        let (key, value) = (format!("demo/{}", number % 1000), format!("value {number}"));
+        let key = format!("demo/{}", number % 1000);
+        let value = format!("value {number}");
         let command = Command::Put { key: Bytes::from(key), value: Bytes::from(value) }.encode();
         let outcome = shared.client.propose(command.clone()).await;
         let mut ledger = lock(&shared.ledger);

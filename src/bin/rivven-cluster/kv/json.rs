@@ -234,7 +234,8 @@ impl Coding {
     /// Returns a change of a key.
     pub fn changed(self, change: &Change<Entry>) -> Changed {
         let stored = |entry: &Option<Entry>| entry.as_ref().map(|entry| self.stored(entry));
-        let (before, after) = (stored(&change.before), stored(&change.after));
+        let before = stored(&change.before);
+        let after = stored(&change.after);
         Changed { at: change.at, key: self.encode(&change.key), before, after }
     }
 

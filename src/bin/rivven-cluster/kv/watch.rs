@@ -30,7 +30,9 @@ pub(super) async fn watch(
     // A watch that was never permitted fails here. One that loses its access waits for it.
     client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
     let mut watch = client.watch(range.clone(), after).await?;
-    let (mut reported, mut is_behind, mut printed) = (None, false, BTreeSet::new());
+    let mut reported = None;
+    let mut is_behind = false;
+    let mut printed = BTreeSet::new();
     loop {
         let next = if is_behind {
             read_again(client, &range, &printed).await.map(|(changes, later)| {
@@ -90,7 +92,8 @@ async fn read_again(
     printed: &BTreeSet<Bytes>,
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
     let mut pages = Pages::current(client, range.clone());
-    let (mut changes, mut at) = (Vec::new(), LogIndex::default());
+    let mut changes = Vec::new();
+    let mut at = LogIndex::default();
     let mut gone = printed.clone();
     while let Some(page) = pages.next().await? {
         at = page.at;
@@ -104,7 +107,8 @@ async fn read_again(
 }
 
 fn describe(change: &Change<Entry>) -> Vec<u8> {
-    let (at, key) = (change.at.to_string(), &change.key[..]);
+    let at = change.at.to_string();
+    let key = &change.key[..];
     match &change.after {
         Some(entry) => line(&[at.as_bytes(), &b"put"[..], key, &entry.value[..]]),
         None => line(&[at.as_bytes(), &b"delete"[..], key]),

@@ -94,7 +94,8 @@ async fn confirm_deletion(
 
 /// Deletes the keys of a range, which begins at `start`. Returns how many existed.
 async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64, Failure> {
-    let (mut deleted, mut part) = (0, range.clone());
+    let mut deleted = 0;
+    let mut part = range.clone();
     loop {
         let deletion = Transaction::new().then(Operation::Delete(part.clone()));
         match client.transact(&deletion).await {

@@ -56,7 +56,8 @@ pub struct GuardOptions {
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     adopt_orphans()?;
     follow_parent()?;
-    let (own_id, parent) = (getpid().as_raw_pid(), Pid::from_raw(options.parent));
+    let own_id = getpid().as_raw_pid();
+    let parent = Pid::from_raw(options.parent);
     // `lock` passes on what the command has to know. Signals of a terminal reach the command without help.
     let kinds = [&PASSED_ON[..], &[SignalKind::child()]].concat();
     let mut signals = Signals::listen(&kinds)?;

@@ -271,7 +271,8 @@ async fn hold(
             return Ok(NOT_FREE);
         }
     };
-    let (token, lease) = (held.token(), held.lease().clone());
+    let token = held.token();
+    let lease = held.lease().clone();
     terms.report(command, &json!({ "event": "held", "token": token }));
     if command.is_empty() && !terms.json {
         println!("{token}");
@@ -332,7 +333,8 @@ struct Wait<'a> {
 impl Wait<'_> {
     /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
     async fn turn(&self, gives_up: Option<Instant>, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
-        let (mut has_reached, mut is_away) = (false, false);
+        let mut has_reached = false;
+        let mut is_away = false;
         loop {
             let opened = tokio::select! {
                 opened = self.client.lease(self.terms.ttl) => opened,
@@ -381,7 +383,8 @@ impl Wait<'_> {
             if self.terms.json && !self.command.is_empty() {
                 return entered.await;
             }
-            let (name, show) = (self.name, self.wish.command());
+            let name = self.name;
+            let show = self.wish.command();
             announced(&format!("the holder of {name:?}; `{show} {name:?} --show` names it"), entered).await
         };
         let waited = tokio::select! {

@@ -47,7 +47,8 @@ struct Replaced {
 
 impl Issuance {
     pub async fn run(&self, access: &Access) -> Result<(), Failure> {
-        let (cluster, name) = (access.cluster()?, self.name);
+        let cluster = access.cluster()?;
+        let name = self.name;
         let expires = SystemTime::now() + Duration::from_secs(self.ttl);
         let credentials = self.issue(access, &cluster, expires)?;
         let is_printed = self.out.as_deref().is_some_and(is_standard_output);
@@ -74,7 +75,8 @@ impl Issuance {
         if let (Some(new), Some(old)) = (until, date(previous.expires))
             && new < old
         {
-            let (new, old) = (new.date(), old.date());
+            let new = new.date();
+            let old = old.date();
             eprintln!(
                 "note: the new certificate expires on {new}, earlier than the one that it replaces ({old}); {name} is locked out \
                  then, unless you repeat this command before, or now with a longer --ttl"

@@ -198,8 +198,8 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
 }
 
 async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
-    let (Sender { principal, certificate, .. }, client) =
-        (access.cluster()?.credentials.sender(), access.client()?);
+    let Sender { principal, certificate, .. } = access.cluster()?.credentials.sender();
+    let client = access.client()?;
     let grants = client.own_grants().await?;
     client.close();
     if is_json {
@@ -220,7 +220,8 @@ async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), F
         && let Some(missing) =
             grants.arguments().find(|argument| !argument.iter().any(|it| held.contains(it)))
     {
-        let (missing, held) = (listed(Some(missing)), listed(Some(held)));
+        let missing = listed(Some(missing));
+        let held = listed(Some(held));
         return Err(Failure(format!("{name} has no grant {missing}, so nothing was changed; it has {held}")));
     }
     client.withdraw(*name, grants.all()).await?;
@@ -277,7 +278,8 @@ fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
     if is_json {
         let clients: SortedMap<_, _> =
             policy.clients().map(|(name, grants)| (name.to_string(), grants)).collect();
-        let (mut names, mut certificates) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut certificates = Vec::new();
         for revocation in policy.revocations() {
             if let Revocation::Certificate(id) = revocation {
                 certificates.push(id);

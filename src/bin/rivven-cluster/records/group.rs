@@ -135,17 +135,16 @@ pub(super) async fn rows(
     topic: &str,
 ) -> Result<(Vec<GroupMember>, Vec<Row>), Failure> {
     let positions = GroupPositions::new(partitions.clone(), group, topic);
-    let (mut committed, members) = (positions.committed().await?, positions.members().await?);
+    let mut committed = positions.committed().await?;
+    let members = positions.members().await?;
     if committed.is_empty() && members.is_empty() {
         return Ok((members, Vec::new()));
     }
     let mut rows = JoinSet::new();
     for partition in 0..partitions.partitions(topic)? {
         let owns = |member: &&GroupMember| member.partitions.contains(&partition);
-        let (owner, stored) = (
-            members.iter().find(owns).map(|member| member.name.clone()),
-            committed.remove(&partition).flatten(),
-        );
+        let owner = members.iter().find(owns).map(|member| member.name.clone());
+        let stored = committed.remove(&partition).flatten();
         let mut consumer = Consumer::new(partitions.clone(), topic, partition, StartAt::Earliest);
         rows.spawn(async move {
             let log = timeout(END_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
@@ -197,7 +196,8 @@ async fn reset(
     to: Start,
     only: Option<u32>,
 ) -> Result<(), Failure> {
-    let (positions, count) = (named.positions(partitions), partitions.partitions(&named.topic)?);
+    let positions = named.positions(partitions);
+    let count = partitions.partitions(&named.topic)?;
     let mut found = Vec::new();
     for number in only.map_or_else(|| (0..count).collect(), |only| vec![only]) {
         let position = to.position(partitions, &named.topic, number).await;

@@ -54,8 +54,8 @@ struct Opaque {
 
 impl Exact {
     fn of(partition: u32, offset: u64, time: u64, record: &Record) -> Exact {
-        let (key, value) =
-            (record.key.as_ref().map(|key| STANDARD.encode(key)), STANDARD.encode(&record.value));
+        let key = record.key.as_ref().map(|key| STANDARD.encode(key));
+        let value = STANDARD.encode(&record.value);
         Exact { partition: Some(partition), offset, time, key, value, opaque: None }
     }
 
@@ -108,12 +108,14 @@ fn print_exactly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool
 /// Appends the line of a record.
 fn add_line(lines: &mut Vec<u8>, partition: u32, consumed: &Consumed, form: Form) -> Result<(), Failure> {
     let Consumed { offset, record, time } = consumed;
-    let (offset, time) = (offset.value(), if time.0 == 0 { 0 } else { time.unix() });
+    let offset = offset.value();
+    let time = if time.0 == 0 { 0 } else { time.unix() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match form {
         Form::Value => lines.extend_from_slice(&record.value),
         Form::Json => {
-            let (key, value) = (record.key.as_deref().map(text), text(&record.value));
+            let key = record.key.as_deref().map(text);
+            let value = text(&record.value);
             serde_json::to_writer(&mut *lines, &Line { partition, offset, time, key, value })?;
         }
         Form::Exact => serde_json::to_writer(&mut *lines, &Exact::of(partition, offset, time, record))?,

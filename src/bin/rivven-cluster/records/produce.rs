@@ -69,7 +69,8 @@ fn separator(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("the separator must not be empty".to_owned());
     }
-    let (mut separator, mut letters) = (String::new(), text.chars());
+    let mut separator = String::new();
+    let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         let escaped = match letters.as_str().chars().next().filter(|_| letter == '\\') {
             Some('t') => Some('\t'),
@@ -128,7 +129,9 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let needed = Needed { partitions: &partitions, topic: &options.topic, only: options.partition };
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
-    let (mut tally, mut number, mut ended) = (Tally::default(), 0_u64, None);
+    let mut tally = Tally::default();
+    let mut number = 0_u64;
+    let mut ended = None;
     // `None` after the notice, until all lines that were waiting have a result.
     let mut notice_at = None;
     let mut has_key = options.key_separator.is_none();

@@ -88,7 +88,9 @@ fn read_metadata(store: &mut Store) -> Result<Metadata, Failure> {
 /// Says how many records of a log are left, and which ones are known to be missing.
 fn describe(log: &Log<()>) -> String {
     let end = log.end().max(log.high_watermark());
-    let (mut at, mut left, mut gaps) = (log.start(), 0, String::new());
+    let mut at = log.start();
+    let mut left = 0;
+    let mut gaps = String::new();
     for (first, end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
         if at < first {
             gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);

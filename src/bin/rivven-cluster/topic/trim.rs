@@ -51,7 +51,8 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
 /// Returns the first offset of an intact batch after the `damaged` one, or the end of the log.
 async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<u64, Failure> {
     let end = consumer.offsets().await?.high_watermark.value();
-    let (mut low, mut high) = (damaged, end);
+    let mut low = damaged;
+    let mut high = end;
     while low + 1 < high {
         // Small steps pass only a few intact records between two damaged ranges.
         let next = (low + 1 + (low - damaged) / STEP_DIVISOR).min(low.midpoint(high));

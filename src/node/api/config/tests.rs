@@ -22,7 +22,8 @@ fn assert_refused(config: Config, name: &str) {
 
 #[test]
 fn invalid_flow_or_limit_is_rejected_without_panic() {
-    let (flow, limits) = (Flow::default(), config().limits);
+    let flow = Flow::default();
+    let limits = config().limits;
     for (flow, name) in [
         (Flow { uncommitted_bytes_max: 100_000, ..flow }, "100000 bytes uncommitted"),
         (Flow { appends_in_flight_max: usize::MAX, ..flow }, "at most 1048576"),
@@ -42,8 +43,10 @@ fn invalid_flow_or_limit_is_rejected_without_panic() {
 
 #[test]
 fn invalid_partitioning_setting_is_rejected_without_panic() {
-    let (settings, replicas) = (controller::Settings::default(), replicas::Settings::default());
-    let (longest, zero) = (Duration::MAX, Duration::ZERO);
+    let settings = controller::Settings::default();
+    let replicas = replicas::Settings::default();
+    let longest = Duration::MAX;
+    let zero = Duration::ZERO;
     let beats = |beat_interval| controller::Settings {
         beat_interval,
         fence_delay: longest,

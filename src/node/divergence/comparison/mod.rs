@@ -124,7 +124,8 @@ impl Comparison {
 
     /// Returns the conditions under which the state is encoded at the next mark.
     pub(in crate::node) fn hash_options(&self, cx: &Context) -> HashOptions {
-        let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
+        let if_small = self.may_encode(cx, true);
+        let if_unknown = self.may_encode(cx, false);
         HashOptions {
             version: cx.cluster_state.version(),
             feature_level: cx.metadata().feature_level(),

@@ -118,7 +118,8 @@ impl StateMachine for Padded {
     }
 
     fn freeze(&self) -> Frozen {
-        let (byte, length) = (self.byte, self.length);
+        let byte = self.byte;
+        let length = self.length;
         Frozen::new(move || vec![byte; length].into())
     }
 

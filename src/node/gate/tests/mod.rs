@@ -125,7 +125,8 @@ fn conflicting_entries_truncate_the_open_batch() {
 #[test]
 fn held_acknowledgments_are_coalesced_into_the_last() {
     let accepted = |to: u64, term: u64, index: u64| {
-        let (index, commit) = (LogIndex::new(index), LogIndex::new(1));
+        let index = LogIndex::new(index);
+        let commit = LogIndex::new(1);
         let to = NodeId::new(to).unwrap();
         let body = Body::AppendAccepted { index, commit };
         let message = Message::Raft(crate::raft::Message { to, term: Term::new(term), body });

@@ -246,7 +246,8 @@ impl Part for Readiness {
 
 /// Checks that this node is in sync for its partitions that have a leader.
 fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
-    let (own, metadata) = (cx.config.id, cx.metadata());
+    let own = cx.config.id;
+    let metadata = cx.metadata();
     // Until this process has registered, the ISRs describe the previous one.
     let is_registered = metadata.node(own).is_some_and(|record| record.boot == cx.boot);
     if !is_registered && metadata.partitions_of(own).next().is_some() {

@@ -120,7 +120,8 @@ impl MemberTracker {
     /// Notes which learners have completed a round, and whether they were fast enough.
     fn note_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
-        let (last, quick) = (raft.indexes().last, cx.election_timeout());
+        let last = raft.indexes().last;
+        let quick = cx.election_timeout();
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
                 continue;
@@ -164,7 +165,8 @@ impl MemberTracker {
     /// Returns the replacement of a voter that was silent for too long by a standby, as one joint change.
     fn replacement(&self, cx: &Context) -> Option<Change> {
         let raft = cx.raft.as_ref()?;
-        let (membership, patience) = (raft.membership(), cx.config.limits.replace_after);
+        let membership = raft.membership();
+        let patience = cx.config.limits.replace_after;
         let silent = |node: &&NodeId| {
             let heard = self.heard.get(node);
             let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
@@ -295,7 +297,8 @@ impl MemberTracker {
 
     /// Checks that a change removes no active member with a partition of which no active member of `next` has a complete copy.
     fn check_copies(&self, cx: &Context, change: &Change, next: &Membership) -> Result<(), Rejection> {
-        let (active, metadata) = (self.active_members(cx), cx.metadata());
+        let active = self.active_members(cx);
+        let metadata = cx.metadata();
         let stays =
             |node: NodeId| active.contains(&node) && next.contains(node) && !next.removed().contains(&node);
         for node in change.leavers().filter(|node| active.contains(node)) {
@@ -436,7 +439,8 @@ impl MemberTracker {
 
     /// Returns the change that retires a member whose successor has caught up.
     fn retirement(&self, cx: &Context) -> Option<Change> {
-        let (membership, enrollment) = (cx.membership()?, cx.cluster_state.enrollment());
+        let membership = cx.membership()?;
+        let enrollment = cx.cluster_state.enrollment();
         let ready = self.ready_learners(cx);
         let arrived =
             enrollment.admissions.keys().filter(|node| membership.is_voter(**node) || ready.contains(node));

@@ -260,7 +260,8 @@ fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     hear(&mut node, 2, Body::Append { previous: raft::BIRTH, commit: LogIndex::new(1), entries });
     settle(&mut node);
     hear(&mut node, 2, Body::Heartbeat { commit: at.index, context: bytes::Bytes::new() });
-    let (mut outputs, mut written) = (Vec::new(), None);
+    let mut outputs = Vec::new();
+    let mut written = None;
     while let Some(output) = node.poll() {
         match output {
             Output::Write(batch) => written = Some(batch),
@@ -484,7 +485,8 @@ fn leader_never_retires_itself() {
 fn added_learner_is_not_promoted_before_it_has_announced_itself() {
     let mut node = leader();
     catch_up(&mut node);
-    let (request, address) = (RequestId::new(1), listing(7, 5).address);
+    let request = RequestId::new(1);
+    let address = listing(7, 5).address;
     node.core.state.tracker.add_member(
         &mut node.core.cx,
         &node.core.state.proposals,

@@ -82,7 +82,8 @@ impl OwnAddress {
         addresses: &[SocketAddr],
     ) -> Option<SocketAddr> {
         let gossip = cx.config.gossip.as_ref().filter(|gossip| gossip.address.ip().is_unspecified())?;
-        let (wildcard, found) = (gossip.wildcard(), self.found);
+        let wildcard = gossip.wildcard();
+        let found = self.found;
         let is_wildcard = wildcard.as_ref() == Some(name);
         if !is_wildcard && gossip.own_name(&cx.config.address).as_ref() != Some(name) {
             return None;

@@ -148,7 +148,8 @@ impl JoinState {
                         let greeting = PeerMessage::Formation(cx.formation.greeting());
                         cx.send_when_durable(Peer::Address(name.clone()), greeting, None);
                     }
-                    let (to, message) = (Peer::Address(name), message.clone());
+                    let to = Peer::Address(name);
+                    let message = message.clone();
                     cx.send_when_durable(to, message, None);
                 }
             }
@@ -201,7 +202,8 @@ impl JoinState {
             let refusal = Refusal::WasRemoved { peer: from };
             return cx.formation.handle(cx.now, formation::Input::Refused(refusal));
         };
-        let (membership, own) = (raft.membership(), cx.config.id);
+        let membership = raft.membership();
+        let own = cx.config.id;
         let is_in_log = raft.is_removal_in_log();
         let removal_reported_by = &mut self.removal_reported_by;
         if from != own {
@@ -334,7 +336,8 @@ pub(in crate::node) fn next_join_step(
     let Some(raft) = cx.raft.as_ref().filter(|_| cx.has_applied_decisions()) else {
         return JoinStep::Nothing;
     };
-    let (own, membership) = (cx.config.id, raft.membership());
+    let own = cx.config.id;
+    let membership = raft.membership();
     let known = cx.listed(from);
     let listing = listing_of(cx, from, listing);
     if !membership.contains(from) {

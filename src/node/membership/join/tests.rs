@@ -130,7 +130,8 @@ fn first_snapshot_must_not_be_older_than_the_admission() {
 #[test]
 fn unchanged_listing_is_not_appended_again() {
     let mut node = leader();
-    let (before, listing) = (node.core.cx.last_index(), node.core.cx.listing());
+    let before = node.core.cx.last_index();
+    let listing = node.core.cx.listing();
     for _ in 0..2 {
         record_listing(&mut node.core.cx, id(1), listing.clone());
         settle(&mut node);

@@ -148,7 +148,8 @@ impl Leadership {
     fn report(&mut self, cx: &mut Context, own: Fitness) {
         let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
         let others: Vec<NodeId> = voters.filter(|node| *node != cx.config.id).collect();
-        let (leader, timing) = (cx.leader(), &cx.config.timing);
+        let leader = cx.leader();
+        let timing = &cx.config.timing;
         let goes_first =
             |node: &NodeId| Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, 0);
         self.defers = own.unfitness(timing, 0).is_some() || others.iter().any(goes_first);

@@ -231,7 +231,8 @@ fn leader_that_shuts_down_selects_the_fit_voter() {
 fn transfer_leaves_no_outcome_unknown() {
     let mut cluster = Cluster::form((1..=5).map(|_| KeyValue::default()).collect());
     let leader = cluster.leader();
-    let (successor, term) = (leader % 5 + 1, cluster.nodes[&leader].standing().unwrap().term);
+    let successor = leader % 5 + 1;
+    let term = cluster.nodes[&leader].standing().unwrap().term;
     // Only the successor can commit the entry.
     cluster.loses = Box::new(move |to, message| {
         to != leader && to != successor && matches!(message, Message::Raft(raft) if raft.term == term)

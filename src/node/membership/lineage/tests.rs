@@ -57,7 +57,8 @@ fn messages_for_a_member_go_to_its_listed_address_although_a_configured_one_has_
 #[test]
 fn stamp_tells_a_member_from_a_foreign_node_with_its_id() {
     let mut cluster = three();
-    let (own, foreign) = (cluster.nodes[&1].lineage(), "1.0.0".parse().ok());
+    let own = cluster.nodes[&1].lineage();
+    let foreign = "1.0.0".parse().ok();
     for (stamp, is_heard) in [(foreign, false), (own, true), (foreign, false), (None, true)] {
         let probe =
             crate::node::protocol::message::Probe { node: id(2), boot: BootId::new(1), sent_micros: 1 };

@@ -237,7 +237,8 @@ impl OtherClusters {
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
     fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
         let (Some(raft), PeerMessage::Raft(message)) = (&cx.raft, message) else { return false };
-        let (own, membership) = (cx.config.id, raft.membership());
+        let own = cx.config.id;
+        let membership = raft.membership();
         if membership.has_known(from) {
             return false;
         }
@@ -491,7 +492,8 @@ fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherFounders(founders, time) => {
             let (time, heard) = (*time).filter(|_| cx.leads())?;
-            let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());
+            let theirs = time.after(cx.now.saturating_since(heard));
+            let ours = cx.cluster_time();
             let ours_founders = cx.formation.standing().cluster()?;
             Some(if is_tie(theirs, ours) { founders < ours_founders } else { theirs > ours })
         }

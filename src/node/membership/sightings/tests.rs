@@ -50,7 +50,8 @@ fn after_reunion() -> Cluster<KeyValue> {
 fn lost_majority_stops_for_good_and_keeps_its_data() {
     let mut cluster = after_reunion();
     assert_eq!((superseded(&cluster), cluster.leader()), (vec![2, 3], 1));
-    let (old, new) = (cluster.nodes[&2].lineage().unwrap(), cluster.nodes[&1].lineage().unwrap());
+    let old = cluster.nodes[&2].lineage().unwrap();
+    let new = cluster.nodes[&1].lineage().unwrap();
     assert!(new.continues(&old) && !old.continues(&new));
     cluster.stop(2);
     let refused = cluster.start(2, KeyValue::default());
@@ -141,7 +142,8 @@ fn recovery_of_a_superseded_node_continues_above_the_indexes_of_the_later_genera
         let position = |node: &crate::node::Node<KeyValue>| {
             (node.indexes().unwrap().last, node.standing().unwrap().term)
         };
-        let ((index, term), (before, term_before)) = (position(&cluster.nodes[&2]), position(&mistaken));
+        let (index, term) = position(&cluster.nodes[&2]);
+        let (before, term_before) = position(&mistaken);
         assert!(index > before && term > term_before, "{later} s");
     }
 }

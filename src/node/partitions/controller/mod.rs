@@ -185,7 +185,8 @@ impl Part for Control {
     }
 
     fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
-        let (metadata, Ordered { command, answer, deltas, .. }) = (cx.cluster_state.metadata(), ordered);
+        let metadata = cx.cluster_state.metadata();
+        let Ordered { command, answer, deltas, .. } = ordered;
         if let Some(controller) = &mut self.controller {
             controller.note(cx.now, command, answer, deltas, metadata);
         }

@@ -41,7 +41,8 @@ impl HeartbeatTimer {
         if !core::mem::take(&mut self.is_urgent) || cx.is_stalled() {
             return None;
         }
-        let (leader, registration) = (cx.leader()?, registration(cx)?);
+        let leader = cx.leader()?;
+        let registration = registration(cx)?;
         let beat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
         if leader == cx.config.id {
             return Some(beat);

@@ -181,7 +181,9 @@ fn formed_with_a_topic() -> Durable {
     }
     run(&mut cluster_state, topic(&[id(1), id(2)]));
     let record = cluster_state.metadata().node(id(2)).unwrap().clone();
-    let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Dead);
+    let epoch = record.epoch;
+    let seen = record.changed;
+    let reason = FenceReason::Dead;
     run(&mut cluster_state, Command::FenceNode { node: id(2), epoch, seen, reason });
     let seen = cluster_state.metadata().node(id(2)).unwrap().changed;
     let unfence = Command::UnfenceNode { node: id(2), epoch, seen, applied: seen };
@@ -230,7 +232,8 @@ fn clients_change_topics_operators_change_nodes_neither_acts_as_a_node() {
     assert!(forbidden(ask(&mut node, Caller::Node(id(2)), order(drain.clone()))));
     let register = Command::RegisterNode(registration(&node.core.cx).unwrap());
     assert!(forbidden(ask(&mut node, Caller::Operator, order(register))));
-    let (epoch, seen) = (record.epoch, record.changed);
+    let epoch = record.epoch;
+    let seen = record.changed;
     let fence = |reason| Command::FenceNode { node: id(1), epoch, seen, reason };
     assert!(forbidden(ask(&mut node, Caller::Operator, order(fence(FenceReason::Dead)))));
     let drained = ask(&mut node, Caller::Operator, order(drain));

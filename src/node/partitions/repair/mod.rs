@@ -222,7 +222,8 @@ impl Repair {
             }
             return None;
         };
-        let (log, record) = (replica.log(), &replica.view().partition);
+        let log = replica.log();
+        let record = &replica.view().partition;
         let live = offsets.start.max(log.start)..offsets.end.min(log.end);
         self.damaged.remove(partition, offsets);
         self.damaged.insert(partition, live.clone());
@@ -297,7 +298,8 @@ impl Repair {
         mut batches: Vec<Batch>,
     ) {
         let partition = request.partition;
-        let (replica, mut next) = (replicas.replica(partition), batches.first().map(|first| first.first));
+        let replica = replicas.replica(partition);
+        let mut next = batches.first().map(|first| first.first);
         let is_usable = |batch: &&Batch| {
             replica.is_some_and(|replica| is_part_of(batch, replica))
                 && records::is_sound(&batch.records)
@@ -390,7 +392,8 @@ fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
     let (log, Some(end)) = (replica.log(), batch.first.value().checked_add(batch.count.into())) else {
         return false;
     };
-    let (first, end) = (batch.first.max(log.start), Offset::new(end));
+    let first = batch.first.max(log.start);
+    let end = Offset::new(end);
     let has_epoch = |after: Offset| replica.epochs().of_last_record(after) == Some(batch.epoch);
     first < end && end <= log.durable && has_epoch(first.next()) && has_epoch(end)
 }

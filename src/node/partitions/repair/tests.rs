@@ -31,7 +31,9 @@ impl World {
             start(&mut cluster, node);
         }
         cluster.pass(Duration::from_secs(20));
-        let (name, recovery, retention) = ("orders".to_owned(), Recovery::Manual, Retention::default());
+        let name = "orders".to_owned();
+        let recovery = Recovery::Manual;
+        let retention = Retention::default();
         let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention };
         let create = Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] };
         cluster.ask(1, Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(create))));
@@ -47,7 +49,8 @@ impl World {
 
     fn produce(&mut self, leader: u64) {
         let partition = self.partition;
-        let (records, timeout) = (encode(&[Record { key: None, value: "tea".into() }]), TIMEOUT);
+        let records = encode(&[Record { key: None, value: "tea".into() }]);
+        let timeout = TIMEOUT;
         let ask =
             PartitionRequest::Produce(Produce { acks: Acks::All, timeout, count: 1, stamp: None, records });
         let reply = self.cluster.ask(leader, Caller::Client, Request::Ask { partition, epoch: None, ask });
@@ -56,7 +59,8 @@ impl World {
 
     /// Damages a batch on a node, and lets a consumer run into it.
     fn reveal_damage(&mut self, node: u64, offset: u64) {
-        let (partition, from) = (self.partition, Offset::new(offset));
+        let partition = self.partition;
+        let from = Offset::new(offset);
         self.cluster.disk(node).damaged.push((partition, from));
         let ask =
             PartitionRequest::Consume(Consume { from, bytes: 0, wait: Duration::ZERO, from_anybody: true });
@@ -141,7 +145,8 @@ fn transient_read_error_is_forgotten_without_other_replicas() {
 #[test]
 fn copy_of_another_epoch_or_with_a_wrong_checksum_is_not_installed() {
     let mut world = World::new();
-    let (partition, from) = (world.partition, Offset::new(2));
+    let partition = world.partition;
+    let from = Offset::new(2);
     let sound =
         world.cluster.disk(1).records.read(&Read { partition, from, until: from, bytes: 0 }).remove(0);
     for node in [2, 3] {
@@ -206,7 +211,8 @@ fn copy_that_reaches_into_the_next_leader_epoch_is_not_part_of_the_log() {
     let mut world = World::new();
     drop(world.cluster.stop(1));
     world.pass(30);
-    let (partition, from) = (world.partition, Offset::new(5));
+    let partition = world.partition;
+    let from = Offset::new(5);
     let (_, record) = world.cluster.nodes[&2].metadata().all_partitions().next().unwrap();
     let leader = record.leader.unwrap().value();
     world.produce(leader);

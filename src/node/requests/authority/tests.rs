@@ -157,7 +157,8 @@ const CONSUME: Consume =
 
 #[rustfmt::skip]
 fn requests(&Fixture { partition, session, .. }: &Fixture) -> Rows {
-    let (after, node) = (LogIndex::default(), id(STRANGER + 1));
+    let after = LogIndex::default();
+    let node = id(STRANGER + 1);
     let put = || kv::Command::Put { key: "key".into(), value: "value".into() }.encode();
     let ticket = Ticket { session, number: 1, oldest: 0 };
     let ask = |ask| Request::Ask { partition, epoch: None, ask };
@@ -193,7 +194,8 @@ fn requests(&Fixture { partition, session, .. }: &Fixture) -> Rows {
 
 #[rustfmt::skip]
 fn questions(fixture: &Fixture) -> Rows {
-    let (partition, offset) = (fixture.partition, Offset::new(0));
+    let partition = fixture.partition;
+    let offset = Offset::new(0);
     let epoch = fixture.cluster.nodes[&LEADER].metadata().partition(partition).unwrap().leader_epoch;
     let exchange = |question| Request::exchange_of(7, partition, epoch, question);
     kinds! { Question, exchange;
@@ -210,7 +212,8 @@ fn questions(fixture: &Fixture) -> Rows {
 
 #[rustfmt::skip]
 fn extensions() -> Rows {
-    let (index, node) = (LogIndex::default(), id(STRANGER));
+    let index = LogIndex::default();
+    let node = id(STRANGER);
     let newcomer = || JoiningNode { token: [1; 32], key: [2; 32], address: name(STRANGER), replaces: None };
     let unrestrict = access::Change::Unrestrict("other.client".parse().unwrap());
     let requests = kinds! { NodeRequest, Request::from;
@@ -258,8 +261,12 @@ fn extensions() -> Rows {
 /// The topic is deleted last, and the other commands name nothing that exists.
 #[rustfmt::skip]
 fn commands(topic: TopicId) -> Rows {
-    let (node, epoch, seen, plan) = (id(STRANGER), NodeEpoch::default(), LogIndex::default(), LogIndex::default());
-    let (partition, of_partition) = (PartitionId { topic, number: 99 }, PartitionEpoch::default());
+    let node = id(STRANGER);
+    let epoch = NodeEpoch::default();
+    let seen = LogIndex::default();
+    let plan = LogIndex::default();
+    let partition = PartitionId { topic, number: 99 };
+    let of_partition = PartitionEpoch::default();
     let configure = |recovery| Command::ConfigureTopic { topic, version: 99, min_in_sync: None, recovery, retention: None };
     let alteration = Alteration { partition, leader: node, node_epoch: epoch, leader_epoch: Default::default(), epoch: of_partition, in_sync: Vec::new(), is_recovered: false, voids_earlier: false };
     kinds! { Command, Request::metadata;
@@ -329,7 +336,9 @@ fn every_message_against_every_node() {
     let Fixture { mut cluster, partition, .. } = Fixture::new();
     let revoked: Principal = Caller::Node(id(STRANGER + 1)).into();
     cluster.ask(LEADER, Caller::Operator, NodeRequest::ChangePolicy(access::Change::Revoke(Revocation::Name(revoked))).into());
-    let (term, other, at) = (Term::new(1), id(77), raft::Position::default());
+    let term = Term::new(1);
+    let other = id(77);
+    let at = raft::Position::default();
     let call = CallId { node: other, boot: BootId::new(1), number: 1 };
     let vote = raft::Message { to: other, term, body: raft::Body::TimeoutNow };
     let listing = cluster.nodes[&MEMBER].core.cx.listing();
@@ -342,7 +351,8 @@ fn every_message_against_every_node() {
     let fetch = Fetch { session: NodeEpoch::default(), leader_epoch: Default::default(), at: Offset::new(0), last_epoch: None, knows: Default::default() };
     let restart = Restart { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
-    let (lineage, address) = ("1.0.0".parse().unwrap(), name(77));
+    let lineage = "1.0.0".parse().unwrap();
+    let address = name(77);
     let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_answer: true, knows_recipient: false };
     let messages = kinds! { PeerMessage, core::convert::identity;
         PeerMessage::Formation(_) => PeerMessage::Formation(greeting), ALWAYS;
@@ -418,7 +428,8 @@ fn only_a_member_forwards_proposals_and_only_with_their_sender() {
     };
     let redirect =
         Reply::Rejected(Rejection::NotLeader { leader: Some(id(LEADER)), address: Some(name(LEADER)) });
-    let (client, operator) = (Some(callers()[3]), Some(callers()[6]));
+    let client = Some(callers()[3]);
+    let operator = Some(callers()[6]);
     for (from, number, sender) in [(REMOVED, 1, operator), (STRANGER, 1, operator), (MEMBER, 1, None)] {
         assert_eq!(reply_to(from, number, sender), Some(redirect.clone()), "node {from} for {sender:?}");
     }

@@ -101,7 +101,8 @@ fn a_request_cannot_pass_for_an_exchange_of_records() {
     let mark = &request[..16];
     let (variant, rest) = request[mark.len()..].split_first().unwrap();
     for long in [&[251, *variant, 0][..], &[252, *variant, 0, 0, 0], &[253, *variant, 0, 0, 0, 0, 0, 0, 0]] {
-        let (leader, query) = (cluster.leader(), [mark, long, rest].concat().into());
+        let leader = cluster.leader();
+        let query = [mark, long, rest].concat().into();
         ask(&mut cluster, leader, "shop.client", Request::QueryStale { query });
         assert!(is_denied(&ask(&mut cluster, leader, "shop.client", put("secret"))), "{long:?}");
     }
@@ -239,7 +240,8 @@ fn the_policy_needs_its_feature_level() {
     let limits = Limits { feature_level_max: 4, ..Limits::default() };
     let mut cluster = Cluster::form_with(limits, vec![Echo; 3]);
     assert_eq!(change(&mut cluster, "operator", revoke("shop.client")), Err(PolicyError::FeatureLevel));
-    let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
+    let leader = cluster.leader();
+    let command = Request::Propose(Proposal::Command("command".into()));
     let reply = ask(&mut cluster, leader, "shop.client", command);
     assert_matches!(reply, Reply::Done { answer, .. } if answer == "None",
         "earlier releases cannot read a name");

@@ -229,7 +229,8 @@ impl Reads {
 
     /// Returns the lease by which this node may answer reads without a majority at `now`.
     pub(in crate::node) fn lease_at(&self, cx: &Context, now: Instant) -> Option<Lease> {
-        let (lease, standing) = (self.lease?, cx.standing()?);
+        let lease = self.lease?;
+        let standing = cx.standing()?;
         let leads = standing.role == Role::Leader && standing.term == lease.term;
         (leads && now < lease.ends && cx.transferred_in != Some(lease.term)).then_some(lease)
     }

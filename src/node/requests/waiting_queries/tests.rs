@@ -121,7 +121,8 @@ impl Watched {
 #[test]
 fn key_change_releases_only_matching_queries() {
     for mut world in [false, true].map(Watched::new) {
-        let (before, after) = (world.put("other"), world.put("a/1"));
+        let before = world.put("other");
+        let after = world.put("a/1");
         world.watch("all", Range::all(), after);
         world.watch("a", Range::prefix("a/"), after);
         world.watch("a/1", Range::key("a/1"), after);
@@ -238,7 +239,9 @@ fn empty_query() -> super::Query {
 
 #[test]
 fn query_counts_once_towards_the_limit_until_it_is_repeated() {
-    let (mut queries, query, limits) = (WaitingQueries::default(), empty_query(), Limits::default());
+    let mut queries = WaitingQueries::default();
+    let query = empty_query();
+    let limits = Limits::default();
     for _ in 0..WAITING_MAX {
         queries.hold(Instant::ORIGIN, RequestId::new(1), query.clone(), Bytes::new());
     }
@@ -251,7 +254,8 @@ fn query_counts_once_towards_the_limit_until_it_is_repeated() {
 #[test]
 fn released_query_is_rejected_while_the_node_fetches_its_state() {
     let mut node = follower();
-    let (cx, state) = (&mut node.core.cx, &mut node.core.state);
+    let cx = &mut node.core.cx;
+    let state = &mut node.core.state;
     state.waiting_queries.hold(cx.now, RequestId::new(7), empty_query(), Bytes::new());
     let mut round = Round::default();
     round.report.gap = Some(StateGap::Behind);

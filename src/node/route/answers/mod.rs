@@ -64,7 +64,8 @@ impl Core<'_> {
     /// Returns the size of all read-only requests that are pending, without the queries that wait for a change.
     fn read_backlog(&self) -> Backlog {
         let State { reads, metadata_cache, executor, .. } = &self.state;
-        let (queued, executing) = (self.cx.replies.backlog(), executor.waiting());
+        let queued = self.cx.replies.backlog();
+        let executing = executor.waiting();
         Backlog {
             requests: reads.waiting() + metadata_cache.readers.len() + queued.requests + executing.requests,
             bytes: reads.waiting_bytes() + queued.bytes + executing.bytes,
@@ -130,7 +131,8 @@ impl Core<'_> {
             return false;
         }
         let limits = &self.cx.config.limits;
-        let (queued, executing) = (self.cx.replies.repeated.0, self.state.executor.repeated.0);
+        let queued = self.cx.replies.repeated.0;
+        let executing = self.state.executor.repeated.0;
         queued.requests + executing.requests < limits.reads_max.div_ceil(2)
             && queued.bytes + executing.bytes <= limits.reads_bytes_max / 2
     }
@@ -165,7 +167,8 @@ impl Core<'_> {
     }
 
     pub(super) fn query_context(&self) -> QueryContext {
-        let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
+        let index = self.cx.applied;
+        let version = self.cx.cluster_state.version();
         let time = self.state.time_keeper.estimate(&self.cx).elapsed();
         QueryContext { index, time, version, ..QueryContext::default() }
     }

@@ -25,7 +25,8 @@ use crate::raft::{Body, Position};
 const VALUE_BYTES: usize = 100_000;
 
 fn ask(node: &mut Node<KeyValue>, number: u64, request: Request) {
-    let (id, from) = (RequestId::new(number), Caller::Client);
+    let id = RequestId::new(number);
+    let from = Caller::Client;
     node.handle(node.core.cx.now, Input::Request { id, from, request });
 }
 
@@ -219,9 +220,12 @@ fn grow(node: &mut Node<KeyValue>, partitions: usize) {
         Registration::new(holder, Token::default(), BootId::default(), "node1:9093".parse().unwrap());
     order(node, metadata::Command::RegisterNode(registration));
     let record = node.core.cx.cluster_state.metadata().node(holder).unwrap();
-    let (epoch, seen) = (record.epoch, record.changed);
+    let epoch = record.epoch;
+    let seen = record.changed;
     order(node, metadata::Command::UnfenceNode { node: holder, epoch, seen, applied: seen });
-    let (name, recovery, retention) = ("large".to_owned(), Recovery::Manual, Retention::default());
+    let name = "large".to_owned();
+    let recovery = Recovery::Manual;
+    let retention = Retention::default();
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
     let assignments = vec![vec![holder]; partitions];
     order(node, metadata::Command::CreateTopic { spec, assignments });
@@ -256,7 +260,9 @@ fn large_metadata_is_encoded_in_a_background_job() {
 
 /// The metadata is another one now.
 fn grow_again(node: &mut Node<KeyValue>) {
-    let (name, recovery, retention) = ("small".to_owned(), Recovery::Manual, Retention::default());
+    let name = "small".to_owned();
+    let recovery = Recovery::Manual;
+    let retention = Retention::default();
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
     let assignments = vec![vec![node.core.cx.config.id]];
     order(node, metadata::Command::CreateTopic { spec, assignments });

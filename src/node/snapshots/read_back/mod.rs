@@ -30,7 +30,8 @@ pub(in crate::node) fn verified_snapshot(
     cluster_state: &ClusterState,
     copy: Result<(Frozen, Option<Decoder>), RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
-    let (snapshot, version) = (cluster_state.snapshot_later(), cluster_state.version());
+    let snapshot = cluster_state.snapshot_later();
+    let version = cluster_state.version();
     move || {
         let (state, verifier) = copy?;
         let snapshot = encode(|| snapshot(state))?;

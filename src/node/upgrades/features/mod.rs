@@ -223,7 +223,8 @@ pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
 
 /// Returns the error if the cluster's feature level is higher than this node understands.
 pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
-    let (level, understood) = (cx.metadata().feature_level(), cx.understood());
+    let level = cx.metadata().feature_level();
+    let understood = cx.understood();
     (level > understood).then_some(Outdated { level, understood })
 }
 

@@ -82,7 +82,8 @@ fn passed_on(cluster_state: &ClusterState, commands: u64, length: usize) -> Vec<
     for number in 1..=commands {
         let ticket = Ticket { session: LogIndex::new(1), number, oldest: 0 };
         let proposal = Proposal::Once { ticket, command: Bytes::from(vec![1; length]) };
-        let (id, request) = (RequestId::new(number), Request::Propose(proposal));
+        let id = RequestId::new(number);
+        let request = Request::Propose(proposal);
         node.handle(node.core.cx.now, Input::Request { id, from: Caller::Client, request });
     }
     let outputs = settle(&mut node);
@@ -225,7 +226,8 @@ impl Pair {
 
     /// Delivers messages until there are no more, and returns the replies to callers.
     fn deliver(&mut self) -> Vec<(u64, Reply)> {
-        let (mut answers, mut silent) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut silent = 0;
         for from in [0, 1].into_iter().cycle() {
             silent += 1;
             let outputs = settle(&mut self.nodes[from]);

@@ -293,7 +293,8 @@ fn founder_assumes_that_an_installed_snapshot_has_commands() {
 
 #[test]
 fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
-    let (mut cx, mut versions) = (leader().core.cx, BinaryVersions::default());
+    let mut cx = leader().core.cx;
+    let mut versions = BinaryVersions::default();
     let introduction = |latest| Introduction {
         boot: BootId::new(1),
         rules: store(latest).rules,

@@ -102,7 +102,8 @@ fn unrepairable_partition_does_not_block_other_moves() {
         world.controller = Controller::start(Settings { replace_after, ..Settings::default() }, world.now);
         for (name, replicas, min_in_sync, count) in [("all", 4, 3, 1), ("easy", 2, 1, 30)] {
             let assignments = planning::assign(&world.metadata, name, (0, count), replicas).unwrap();
-            let (name, recovery) = (name.to_owned(), Recovery::Manual);
+            let name = name.to_owned();
+            let recovery = Recovery::Manual;
             let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention: Retention::default() };
             world.execute(Command::CreateTopic { spec, assignments }).unwrap();
         }
@@ -146,7 +147,9 @@ fn no_copy_starts_while_retained_replica_is_down() {
 fn node_fenced_by_operator_stays_fenced_until_restart() {
     let mut world = World::new(3, 3);
     let record = world.metadata.node(id(3)).unwrap();
-    let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Operator);
+    let epoch = record.epoch;
+    let seen = record.changed;
+    let reason = FenceReason::Operator;
     world.execute(Command::FenceNode { node: id(3), epoch, seen, reason }).unwrap();
     world.pass(SECOND * 60);
     assert_eq!((world.verdict(3), world.active().contains(&3)), (Verdict::Barred, false));
@@ -190,7 +193,8 @@ fn huge_heartbeat_interval_is_rejected() {
 fn late_heartbeat_during_registration_does_not_register_the_older_process() {
     let mut world = World::new(3, 0);
     world.arrive(4);
-    let (older, newer) = (world.beat(4, 0, 1), world.beat(4, 0, 2));
+    let older = world.beat(4, 0, 1);
+    let newer = world.beat(4, 0, 2);
     world.controller.hear(world.now, older, &world.metadata);
     world.execute(Command::RegisterNode(newer.registration)).unwrap();
     assert_eq!(world.review(), []);

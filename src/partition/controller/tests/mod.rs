@@ -98,7 +98,8 @@ impl World {
 
     fn create(&mut self, name: &str, partitions: u32) {
         let assignments = planning::assign(&self.metadata, name, (0, partitions), 3).unwrap();
-        let (name, recovery) = (name.to_owned(), Recovery::Manual);
+        let name = name.to_owned();
+        let recovery = Recovery::Manual;
         let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery, retention: Retention::default() };
         self.execute(Command::CreateTopic { spec, assignments }).unwrap();
     }

@@ -183,7 +183,8 @@ fn a_heartbeat_of_an_older_process_changes_nothing() {
     let mut world = World::new(3, 3);
     world.restart(3);
     world.pass(SECOND * 6);
-    let (before, log) = (world.metadata.clone(), world.log.len());
+    let before = world.metadata.clone();
+    let log = world.log.len();
     let beat = world.beat(3, 0, 1);
     world.controller.hear(world.now, beat, &world.metadata);
     world.pass(SECOND);
@@ -204,7 +205,8 @@ fn clone_is_not_registered_while_original_runs() {
     assert_eq!(world.metadata.node(id(3)).unwrap().epoch, epoch);
     // Fenced or not: two that both speak do not take turns.
     let record = world.metadata.node(id(3)).unwrap().clone();
-    let (node, seen) = (id(3), record.changed);
+    let node = id(3);
+    let seen = record.changed;
     world.execute(Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator }).unwrap();
     for _ in 0..5 {
         let beat = world.beat(3, 7, 1);

@@ -15,7 +15,8 @@ fn rebalance(world: &World) -> Vec<Change> {
 }
 
 fn drain(world: &mut World, number: u64, is_draining: bool) {
-    let (node, seen) = (id(number), world.metadata.node(id(number)).unwrap().changed);
+    let node = id(number);
+    let seen = world.metadata.node(id(number)).unwrap().changed;
     world.execute(Command::SetDraining { node, seen, is_draining }).unwrap();
 }
 
@@ -54,7 +55,8 @@ fn drain_ends_although_a_move_in_progress_waits_for_a_node_that_is_down() {
     world.die(4);
     world.pass(SECOND * 10);
     let (partition, record) = world.partitions().remove(0);
-    let (epoch, target) = (record.epoch, vec![id(4), id(3)]);
+    let epoch = record.epoch;
+    let target = vec![id(4), id(3)];
     world.execute(Command::StartReassignment { partition, epoch, target }).unwrap();
     drain(&mut world, 1, true);
     world.pass(SECOND * 180);
@@ -214,7 +216,9 @@ fn large_plan_is_submitted_in_parts_and_canceled_if_left_incomplete() {
 fn lose_three_disks(world: &mut World) {
     for node in 1..=3 {
         let record = world.metadata.node(id(node)).unwrap();
-        let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Disk);
+        let epoch = record.epoch;
+        let seen = record.changed;
+        let reason = FenceReason::Disk;
         world.execute(Command::FenceNode { node: id(node), epoch, seen, reason }).unwrap();
         world.restart(node);
     }
@@ -262,7 +266,8 @@ fn move_waiting_for_evacuated_node_is_redirected() {
     let spec = TopicSpec::for_test("moves", 3, 2);
     world.execute(Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] }).unwrap();
     let (partition, record) = world.partitions().remove(0);
-    let (epoch, target) = (record.epoch, vec![id(1), id(4), id(5)]);
+    let epoch = record.epoch;
+    let target = vec![id(1), id(4), id(5)];
     world.execute(Command::StartReassignment { partition, epoch, target }).unwrap();
     world.copies = false;
     world.die(5);
@@ -336,7 +341,8 @@ fn plan_never_leaves_fewer_replicas_than_min_isr() {
 #[test]
 fn a_plan_is_carried_out_part_by_part() {
     let mut world = World::new(5, 4200);
-    let (mut changes, mut moved) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut moved = Vec::new();
     for (partition, record) in world.partitions() {
         let mut to = record.replicas.clone();
         if partition.number >= 4190 {
@@ -429,7 +435,8 @@ fn completion_is_not_proposed_for_a_target_below_min_isr() {
     world
         .execute(Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1)] })
         .unwrap();
-    let (topic, version) = (partition.topic, world.metadata.topic(partition.topic).unwrap().version);
+    let topic = partition.topic;
+    let version = world.metadata.topic(partition.topic).unwrap().version;
     let raise =
         Command::ConfigureTopic { topic, version, min_in_sync: Some(2), recovery: None, retention: None };
     world.execute(raise).unwrap();

@@ -90,7 +90,8 @@ impl World {
     }
 
     fn unfence(&mut self, node: u64) -> Result<Outcome, Refusal> {
-        let (epoch, seen) = (self.epoch(node), self.seen(node));
+        let epoch = self.epoch(node);
+        let seen = self.seen(node);
         self.run(Command::UnfenceNode { node: id(node), epoch, seen, applied: LogIndex::new(epoch.value()) })
     }
 
@@ -99,7 +100,8 @@ impl World {
     }
 
     fn fence_for(&mut self, node: u64, reason: FenceReason) -> Result<Outcome, Refusal> {
-        let (epoch, seen) = (self.epoch(node), self.seen(node));
+        let epoch = self.epoch(node);
+        let seen = self.seen(node);
         self.run(Command::FenceNode { node: id(node), epoch, seen, reason })
     }
 
@@ -143,7 +145,8 @@ impl World {
     }
 
     fn reassign(&mut self, target: &[u64]) -> Result<Outcome, Refusal> {
-        let (partition, epoch) = (self.place(), self.partition().epoch);
+        let partition = self.place();
+        let epoch = self.partition().epoch;
         self.run(Command::StartReassignment { partition, epoch, target: ids(target) })
     }
 }
@@ -151,7 +154,8 @@ impl World {
 impl TopicSpec {
     /// Returns a topic with manual recovery and the default retention.
     pub(crate) fn for_test(name: &str, replicas: u16, min_in_sync: u16) -> TopicSpec {
-        let (name, retention) = (name.to_owned(), Retention::default());
+        let name = name.to_owned();
+        let retention = Retention::default();
         TopicSpec { name, replicas, min_in_sync, recovery: Recovery::Manual, retention }
     }
 }
@@ -264,7 +268,8 @@ fn disk_failure_revokes_eligibility_even_if_reported_late() {
 fn delayed_duplicate_neither_fences_nor_unfences_node() {
     let mut world = World::new(3);
     world.fence(3).unwrap();
-    let (epoch, seen) = (world.epoch(3), world.seen(3));
+    let epoch = world.epoch(3);
+    let seen = world.seen(3);
     let unfence = Command::UnfenceNode { node: id(3), epoch, seen, applied: LogIndex::new(epoch.value()) };
     world.run(unfence.clone()).unwrap();
     let seen = world.seen(3);
@@ -301,7 +306,8 @@ fn reassignment_cannot_drop_all_complete_replicas() {
 #[test]
 fn unclean_election_avoids_replica_being_added() {
     let mut world = World::new(4);
-    let (topic, recovery) = (world.place().topic, Some(Recovery::Unclean));
+    let topic = world.place().topic;
+    let recovery = Some(Recovery::Unclean);
     world
         .run(Command::ConfigureTopic { topic, version: 1, min_in_sync: Some(1), recovery, retention: None })
         .unwrap();
@@ -368,7 +374,8 @@ fn unclean_election_reports_loss_and_leader_recovers_alone() {
     world.alter(&[1, 2]).unwrap();
     world.fence(2).unwrap();
     world.fence(1).unwrap();
-    let (partition, epoch) = (world.place(), world.partition().epoch);
+    let partition = world.place();
+    let epoch = world.partition().epoch;
     let unclean = Command::ElectLeader { partition, epoch, election: Election::Unclean(id(3)) };
     let (answer, deltas) = world.run_with_deltas(unclean);
     assert_eq!(answer, Ok(Outcome::Changed));
@@ -530,7 +537,8 @@ fn only_one_plan_is_active_and_parts_arrive_in_order() {
 #[test]
 fn batched_isr_changes_are_validated_individually() {
     let mut world = World::new(3);
-    let (good, mut bad) = (world.alteration(&[1, 2]), world.alteration(&[1, 2]));
+    let good = world.alteration(&[1, 2]);
+    let mut bad = world.alteration(&[1, 2]);
     bad.partition.number = 7;
     let refusal = Err(Refusal::PartitionUnknown(bad.partition));
     let answer = world.run(Command::AlterPartitions(vec![bad, good]));
@@ -551,7 +559,8 @@ fn command_cost_counts_examined_partitions() {
     let assignment = [1, 2, 3];
     let created = examined(&mut world, create("large", 3, 2, &[&assignment[..]; 20]));
     assert!(created >= 20, "{created}");
-    let (node, seen) = (id(3), world.seen(3));
+    let node = id(3);
+    let seen = world.seen(3);
     let drain = Command::SetDraining { node, seen, is_draining: true };
     assert_eq!(examined(&mut world, drain), 21, "all replicas of the node");
     let topic = world.metadata.topic_named("large").unwrap().0;

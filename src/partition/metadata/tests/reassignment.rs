@@ -73,7 +73,8 @@ fn canceling_or_replacing_reassignment_keeps_min_isr_complete_copies() {
         world
     };
     let cancel = |world: &World| {
-        let (partition, epoch) = (world.place(), world.partition().epoch);
+        let partition = world.place();
+        let epoch = world.partition().epoch;
         Command::CancelReassignment { partition, epoch }
     };
     let mut world = under_way();
@@ -99,7 +100,8 @@ fn logged_command_is_applied_even_if_leader_would_reject_it() {
     let mut world = World::new(5);
     world.reassign(&[4, 5, 2]).unwrap();
     world.alter(&[1, 4]).unwrap();
-    let (partition, epoch) = (world.place(), world.partition().epoch);
+    let partition = world.place();
+    let epoch = world.partition().epoch;
     let cancel = Command::CancelReassignment { partition, epoch };
     assert_eq!(world.metadata.judge(&cancel), Err(Refusal::NoneInSync));
     assert_eq!(world.metadata.replay(LogIndex::new(100), &cancel).0, Ok(Outcome::Changed));

@@ -24,7 +24,8 @@ fn refuse<const ROWS: usize>(world: &mut World, table: [(Command, Refusal); ROWS
 
 #[test]
 fn rejection_messages_are_readable() {
-    let (node, epoch) = (id(7), LeaderEpoch::new(4));
+    let node = id(7);
+    let epoch = LeaderEpoch::new(4);
     let table = [
         (
             Refusal::NodeEpochStale { node, current: Some(NodeEpoch::new(5)) },
@@ -64,7 +65,8 @@ fn rejection_messages_are_readable() {
 fn node_commands_are_rejected_with_specific_reason() {
     let mut world = World::new(4);
     world.fence(4).unwrap();
-    let (node, epoch) = (id(9), NodeEpoch::new(1));
+    let node = id(9);
+    let epoch = NodeEpoch::new(1);
     let stale = Refusal::NodeEpochStale { node: id(1), current: Some(world.epoch(1)) };
     let unregistered = Refusal::NodeEpochStale { node, current: None };
     let table = [

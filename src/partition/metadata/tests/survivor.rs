@@ -28,7 +28,8 @@ impl World {
         let begin = Command::RegisterNode(Registration { known, ..registration(node, 1) });
         let registered = self.metadata.apply(index, &begin).0;
         assert_eq!(registered, Ok(Outcome::Registered(NodeEpoch::new(index.value()))));
-        let (epoch, seen) = (self.epoch(node), self.seen(node));
+        let epoch = self.epoch(node);
+        let seen = self.seen(node);
         let unfence = Command::UnfenceNode { node: id(node), epoch, seen, applied: index };
         assert_eq!(self.metadata.apply(index.next(), &unfence).0, Ok(Outcome::Changed));
         assert_eq!(self.metadata.check(), Ok(()));
@@ -82,7 +83,8 @@ fn lost_partition_restarts_empty_after_unclean_election() {
     world.survive(4);
     world.start(4);
     assert_eq!(world.looks(), (None, vec![], vec![]));
-    let (partition, epoch) = (world.place(), world.partition().epoch);
+    let partition = world.place();
+    let epoch = world.partition().epoch;
     let unclean = Command::ElectLeader { partition, epoch, election: Election::Unclean(id(4)) };
     assert_eq!(world.metadata.apply(LogIndex::new(1 << 42), &unclean).0, Ok(Outcome::Changed));
     assert_eq!(world.looks().0, Some(4));

@@ -55,7 +55,8 @@ fn consumer_does_not_time_out_during_disk_read() {
     world.run();
     world.produce(1, 0, &["a"]);
     world.run();
-    let (from, wait) = (Offset::new(0), Duration::from_millis(1));
+    let from = Offset::new(0);
+    let wait = Duration::from_millis(1);
     let consumer =
         world.ask(1, 0, PartitionRequest::Consume(Consume { from, bytes: 1000, wait, from_anybody: false }));
     let leader = world.hosts.get_mut(&id(1)).unwrap();
@@ -95,7 +96,8 @@ fn reregistered_process_starts_with_empty_logs() {
     world.run();
     world.produce(1, 0, &["a"]);
     world.run();
-    let (metadata, partition) = (world.metadata.clone(), world.partition(0));
+    let metadata = world.metadata.clone();
+    let partition = world.partition(0);
     let host = world.hosts.get_mut(&id(3)).unwrap();
     let all = host.replicas.begin(NodeEpoch::new(99), &metadata);
     host.replicas.observe(world.now, &metadata, &all);
@@ -116,7 +118,8 @@ fn messages_for_deleted_topic_do_not_affect_recreated_topic() {
     }
     let late: Vec<_> = world.messages.drain(..).collect();
     assert!(!late.is_empty(), "something is on its way");
-    let (old, spec) = (world.topic, world.metadata.topic(world.topic).unwrap().spec.clone());
+    let old = world.topic;
+    let spec = world.metadata.topic(world.topic).unwrap().spec.clone();
     world.order(Command::DeleteTopic { topic: old });
     let assignments = vec![NODES.map(id).to_vec()];
     let Outcome::Created(new) = world.order(Command::CreateTopic { spec, assignments }) else { panic!() };

@@ -56,7 +56,8 @@ fn record_bytes(message: &Message) -> usize {
 
 /// Returns a world in which node 3 has just restarted and lacks 120 batches, and their size in bytes.
 fn behind(partitions: u32, tail_bytes: usize) -> (World, usize) {
-    let (answer_bytes, message_bytes) = (5 * RECORD_BYTES, 20 * RECORD_BYTES);
+    let answer_bytes = 5 * RECORD_BYTES;
+    let message_bytes = 20 * RECORD_BYTES;
     let settings = Settings { tail_bytes, answer_bytes, message_bytes, ..Settings::default() };
     let mut world = World::new(to_usize(partitions), settings);
     world.run();

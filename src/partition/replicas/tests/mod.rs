@@ -137,7 +137,8 @@ impl World {
         };
         self.order(Command::RegisterNode(registration));
         let record = self.metadata.node(id(node)).unwrap();
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         self.order(Command::UnfenceNode { node: id(node), epoch, seen, applied: seen });
         let host = self.hosts.get_mut(&id(node)).unwrap();
         let all = host.replicas.begin(epoch, &self.metadata);
@@ -146,7 +147,8 @@ impl World {
 
     fn fence(&mut self, node: u64) {
         let record = self.metadata.node(id(node)).unwrap();
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         self.order(Command::FenceNode { node: id(node), epoch, seen, reason: FenceReason::Dead });
     }
 
@@ -174,7 +176,8 @@ impl World {
 
     fn restart(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
-        let (level, cluster) = (host.replicas.level, host.replicas.cluster);
+        let level = host.replicas.level;
+        let cluster = host.replicas.cluster;
         host.replicas = Replicas::start(id(node), self.settings, host.disk.stored());
         host.replicas.note_cluster(cluster);
         host.replicas.note_level(level);
@@ -185,7 +188,8 @@ impl World {
 
     fn ask(&mut self, node: u64, number: u32, ask: PartitionRequest) -> RequestId {
         self.requests += 1;
-        let (request, partition) = (RequestId::new(self.requests), self.partition(number));
+        let request = RequestId::new(self.requests);
+        let partition = self.partition(number);
         let host = self.hosts.get_mut(&id(node)).unwrap();
         host.replicas.handle_ask(self.now, request, (partition, None), ask);
         request
@@ -372,7 +376,8 @@ fn many_partitions_share_messages() {
     let mut many = World::new(6, Settings::default());
     one.run();
     many.run();
-    let (before_one, before_many) = (one.sent, many.sent);
+    let before_one = one.sent;
+    let before_many = many.sent;
     one.produce(1, 0, &["a"]);
     for number in [0, 3] {
         many.produce(1, number, &["a"]);
@@ -449,7 +454,8 @@ fn long_poll_returns_on_commit_or_empty_after_timeout() {
     assert_matches!(&world.replies[&second], Ok(Answer::Consumed { batches, .. }) if batches.is_empty());
     let beyond = world.ask(1, 0, PartitionRequest::Consume(Consume { from: Offset::new(2), ..consume }));
     world.run();
-    let (start, end) = (Offset::new(0), Offset::new(1));
+    let start = Offset::new(0);
+    let end = Offset::new(1);
     assert_eq!(world.replies[&beyond], Err(PartitionRequestError::OutOfRange { start, end }));
 }
 
@@ -476,7 +482,8 @@ fn follower_serves_committed_records_if_caller_allows() {
     world.run();
     world.produce(1, 0, &["a"]);
     world.run();
-    let (from, wait) = (Offset::new(0), Duration::from_secs(1));
+    let from = Offset::new(0);
+    let wait = Duration::from_secs(1);
     let consumer =
         world.ask(2, 0, PartitionRequest::Consume(Consume { from, bytes: 1000, wait, from_anybody: true }));
     world.run();
@@ -614,7 +621,8 @@ fn topic_deletion_cost_is_proportional_to_deleted_partitions() {
 #[test]
 fn caught_up_follower_stays_in_isr_with_any_timeout_settings() {
     for (lag_max, wait_max) in [(10_000, 500), (400, 500), (10_000, 12_000)] {
-        let (lag_max, wait_max) = (Duration::from_millis(lag_max), Duration::from_millis(wait_max));
+        let lag_max = Duration::from_millis(lag_max);
+        let wait_max = Duration::from_millis(wait_max);
         let replica = replica::Settings { lag_max, ..replica::Settings::default() };
         let mut world = World::new(1, Settings { replica, wait_max, ..Settings::default() });
         for _ in 0..10 {

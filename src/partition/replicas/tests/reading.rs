@@ -14,7 +14,8 @@ fn behind(consumers: u64) -> World {
         world.run();
     }
     for _ in 0..consumers {
-        let (from, wait) = (Offset::new(0), Duration::from_secs(1));
+        let from = Offset::new(0);
+        let wait = Duration::from_secs(1);
         world.ask(
             1,
             0,
@@ -26,7 +27,8 @@ fn behind(consumers: u64) -> World {
 
 /// What node 1 wants read now.
 fn reads(world: &mut World) -> Vec<(ReadId, Read)> {
-    let (now, host) = (world.now, world.hosts.get_mut(&id(1)).unwrap());
+    let now = world.now;
+    let host = world.hosts.get_mut(&id(1)).unwrap();
     host.replicas.settle(now);
     let outputs = std::iter::from_fn(|| host.replicas.poll());
     let read = |output| match output {
@@ -146,7 +148,8 @@ fn empty_disk_read_is_retried() {
 #[test]
 fn deletion_reaches_the_start_of_an_unreadable_batch() {
     let mut world = behind(0);
-    let (partition, request) = (world.partition(0), RequestId::new(100));
+    let partition = world.partition(0);
+    let request = RequestId::new(100);
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
     leader.delete(world.now, partition, request, Offset::new(2)).unwrap();
     let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };

@@ -4,7 +4,8 @@ use super::*;
 
 impl World {
     fn keep(&mut self, bytes: Option<u64>, seconds: Option<u32>) {
-        let (topic, version) = (self.topic, self.metadata.topic(self.topic).unwrap().version);
+        let topic = self.topic;
+        let version = self.metadata.topic(self.topic).unwrap().version;
         let retention = Some(Retention { bytes, seconds });
         self.order(Command::ConfigureTopic { topic, version, min_in_sync: None, recovery: None, retention });
     }

@@ -43,7 +43,8 @@ impl Consumer {
             last => last,
         };
         loop {
-            let (mut reservation, before) = (share.reserve(bytes).await, self.reader.clone());
+            let mut reservation = share.reserve(bytes).await;
+            let before = self.reader.clone();
             let records = self.read_reserved(&mut reservation, wait).await?;
             bytes = records.iter().map(|it| size_of::<Consumed>() + records::length(&it.record)).sum();
             share.note_read(bytes);
@@ -89,7 +90,8 @@ impl Consumer {
         reservation: &mut Reservation,
         wait: Duration,
     ) -> Result<Vec<Consumed>, ConsumeFailure> {
-        let (partitions, route) = (Arc::clone(&self.target.partitions), self.target.route().ok());
+        let partitions = Arc::clone(&self.target.partitions);
+        let route = self.target.route().ok();
         let mut read = pin!(self.read_records(self.share.read_bytes(), wait));
         while reservation.bytes() > 0 {
             if let Ok(read) = timeout(STALL, &mut read).await {

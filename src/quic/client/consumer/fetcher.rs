@@ -143,7 +143,8 @@ impl Fetcher {
             last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(to_u64(last.len()));
         // Half a piece leaves room for larger records.
         let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
-        let (bytes, records) = (batches * batch_bytes, to_u64(batches) * batch_records);
+        let bytes = batches * batch_bytes;
+        let records = to_u64(batches) * batch_records;
         let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
         let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.bytes()).sum();
         while from < high_watermark

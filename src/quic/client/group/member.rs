@@ -65,7 +65,8 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let lease = shared.positions.map().lease(shared.options.settings.lifetime).await;
     let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
     shared.state().lags.clear();
-    let (partitions, topic) = (&shared.positions.partitions, &shared.positions.topic);
+    let partitions = &shared.positions.partitions;
+    let topic = &shared.positions.topic;
     let memory = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
     let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: SortedMap::new() };
     let ended = session.drive().await;
@@ -91,10 +92,14 @@ struct Session<'a> {
 impl Session<'_> {
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
-        let (positions, client) = (&shared.positions, shared.positions.map());
+        let positions = &shared.positions;
+        let client = shared.positions.map();
         let count = || positions.partitions.partitions(&positions.topic);
-        let (mut partitions, mut input, mut is_leaving) = (count()?, None, false);
-        let (keys, session) = (positions.keys.clone(), self.lease.session().id());
+        let mut partitions = count()?;
+        let mut input = None;
+        let mut is_leaving = false;
+        let keys = positions.keys.clone();
+        let session = self.lease.session().id();
         let group = Group::join(keys, session, shared.options.settings.clone(), partitions, client.now());
         shared.state().member = Some((group, self.lease.clone()));
         let mut release = None;
@@ -152,7 +157,8 @@ impl Session<'_> {
     }
 
     fn carry_out(&mut self, output: GroupOutput) {
-        let (shared, session) = (self.shared, self.lease.session().releasing());
+        let shared = self.shared;
+        let session = self.lease.session().releasing();
         match output {
             GroupOutput::Scan(scan) => {
                 self.tasks
@@ -168,7 +174,8 @@ impl Session<'_> {
                 }));
             }
             GroupOutput::Start { number, token, position } => {
-                let (continues, memory) = (Arc::default(), self.memory.clone());
+                let continues = Arc::default();
+                let memory = self.memory.clone();
                 let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
                 let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&continues))));
                 self.readers.insert(number, (task, continues));

@@ -312,7 +312,8 @@ impl GroupConsumer {
             positions.begin_at_end().await?;
         }
         let (member, failure, committed, is_closing, closed, has_uncommitted, delivered) = Default::default();
-        let (polled, lags) = (Some(positions.partitions.client().now()), Lags::new(group, &positions.topic));
+        let polled = Some(positions.partitions.client().now());
+        let lags = Lags::new(group, &positions.topic);
         let state = Mutex::new(State {
             member,
             failure,
@@ -481,7 +482,8 @@ impl GroupConsumer {
         {
             return Err(GroupFailure::Unfit);
         }
-        let (shared, has_records) = (&self.shared, self.has_records);
+        let shared = &self.shared;
+        let has_records = self.has_records;
         shared.check_open().await?;
         let namespace = &shared.positions.partitions.client().namespace;
         let mut changes = Some(namespace.transaction(changes));

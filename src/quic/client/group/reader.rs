@@ -97,7 +97,8 @@ impl PartitionReader {
     }
 
     fn consumer(&self, position: Option<RecordPosition>) -> Consumer {
-        let (manager, topic) = (self.shared.positions.partitions.clone(), &self.shared.positions.topic);
+        let manager = self.shared.positions.partitions.clone();
+        let topic = &self.shared.positions.topic;
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
             None => Consumer::new(manager, topic, self.number, self.start_of_unread()),
@@ -115,10 +116,13 @@ impl PartitionReader {
 
     /// Returns the position that the application supplies, if it does.
     async fn look_up(&self) -> Option<RecordPosition> {
-        let (lookup, number) = (Arc::clone(self.shared.options.lookup.as_ref()?), self.number);
+        let lookup = Arc::clone(self.shared.options.lookup.as_ref()?);
+        let number = self.number;
         loop {
             // A task of its own turns a panic into an error.
-            let (lookup, token, mut task) = (Arc::clone(&lookup), self.token, tokio::task::JoinSet::new());
+            let lookup = Arc::clone(&lookup);
+            let token = self.token;
+            let mut task = tokio::task::JoinSet::new();
             task.spawn(async move { lookup(number, token).await });
             let reason = match task.join_next().await? {
                 Ok(Ok(Some(other))) if other.partition().number != number => {
@@ -154,7 +158,8 @@ impl PartitionReader {
 
     /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
     fn continues_after(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
-        let (number, shared) = (self.number, &self.shared);
+        let number = self.number;
+        let shared = &self.shared;
         let differs = matches!(
             failure,
             ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))

@@ -149,9 +149,11 @@ pub struct Route {
 
 /// Describes the settings in which a topic differs from the wanted one.
 fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
-    let (spec, mut all) = (&topic.spec, Vec::new());
+    let spec = &topic.spec;
+    let mut all = Vec::new();
     let mut compare = |what: &str, is: &dyn fmt::Display, wanted: &dyn fmt::Display| {
-        let (is, wanted) = (is.to_string(), wanted.to_string());
+        let is = is.to_string();
+        let wanted = wanted.to_string();
         if is != wanted {
             all.push(format!("{what}: {is} instead of {wanted}"));
         }
@@ -432,7 +434,8 @@ impl PartitionManager {
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let client = self.begin_change().await?;
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
-        let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
+        let mut begun = None;
+        let length = Knob::PlanPart.or(PLAN_PART);
         for (number, part) in changes.chunks(length).enumerate() {
             let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();

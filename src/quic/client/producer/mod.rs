@@ -124,7 +124,8 @@ impl Producer {
     ) -> Producer {
         let names = partitions.client().stream("producer");
         let queues = Mutex::new(Queues { of: SortedMap::new(), names, turn: 0 });
-        let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
+        let timeout = settings.timeout.min(TIMEOUT_MAX);
+        let patience = settings.patience.min(PATIENCE_MAX);
         if timeout < settings.timeout {
             tracing::warn!(
                 "a producer's `timeout` is at most {timeout:?}; to retry for longer, raise `patience`"

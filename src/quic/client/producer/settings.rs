@@ -27,7 +27,9 @@ pub struct ProducerSettings {
 impl Default for ProducerSettings {
     fn default() -> ProducerSettings {
         let timeout = Duration::from_secs(30);
-        let (patience, batch_bytes, batch_records) = (Duration::ZERO, 256 * 1024, 10_000);
+        let patience = Duration::ZERO;
+        let batch_bytes = 256 * 1024;
+        let batch_records = 10_000;
         ProducerSettings { acks: Acks::All, timeout, patience, batch_bytes, batch_records }
     }
 }

@@ -177,7 +177,8 @@ impl Writer {
 
     /// Claims the records of the next batch.
     fn take_batch(&mut self) -> Vec<Queued> {
-        let (mut batch, mut bytes) = (Vec::<Queued>::new(), 0);
+        let mut batch = Vec::<Queued>::new();
+        let mut bytes = 0;
         while let Some(next) = self.open.front() {
             let length = self.length(next);
             let is_alone = |queued: &Queued| matches!(queued.content, Content::Batch(_));
@@ -201,8 +202,9 @@ impl Writer {
         self.may_pipeline = is_busy && acks == Acks::All && self.target.partitions.has_exchanges();
         let batch = self.take_batch();
         let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
-        let (mut all, mut opaque, mut callers) =
-            (Vec::with_capacity(batch.len()), None, VecDeque::with_capacity(batch.len()));
+        let mut all = Vec::with_capacity(batch.len());
+        let mut opaque = None;
+        let mut callers = VecDeque::with_capacity(batch.len());
         for Queued { content, deadline, caller, .. } in batch {
             match content {
                 Content::Record(record) => all.push(record),
@@ -211,8 +213,9 @@ impl Writer {
             callers.push_back((deadline, caller));
         }
         let payload = opaque.unwrap_or_else(|| Payload::of(all));
-        let (left, count, bytes) =
-            (deadline.saturating_duration_since(Instant::now()), payload.count(), payload.bytes());
+        let left = deadline.saturating_duration_since(Instant::now());
+        let count = payload.count();
+        let bytes = payload.bytes();
         let produce =
             Produce { acks, timeout: left.min(timeout), count, stamp: None, records: Default::default() };
         let lane =
@@ -239,8 +242,10 @@ impl Writer {
             let has_failed = self.in_flight.front().is_some_and(|first| first.request.has_failed());
             return self.is_failing.store(has_failed, Ordering::Relaxed);
         };
-        let (has_failed, lane, count, bytes) =
-            (ended.request.has_failed(), ended.lane.take(), ended.request.count(), ended.bytes);
+        let has_failed = ended.request.has_failed();
+        let lane = ended.lane.take();
+        let count = ended.request.count();
+        let bytes = ended.bytes;
         let result = ended.report();
         if let Some(lane) = lane {
             self.identity.end(lane, &result, count);

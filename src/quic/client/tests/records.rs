@@ -32,7 +32,8 @@ async fn consumer_does_not_pass_a_corrupt_or_miscounted_batch() {
     let opaque = Batch { records: OpaqueBatch::new(7, 2, "two").encode(), ..batch(0, 2) };
     let manager = Cluster::at_level(6).answers([consumed(&[corrupt]), consumed(&[opaque])]).manager().await;
     manager.register_format(7, |_| Ok::<_, String>(vec![record()]));
-    let (mut consumer, offset) = (Consumer::new(manager, "t", 0, START), Offset::new(0));
+    let mut consumer = Consumer::new(manager, "t", 0, START);
+    let offset = Offset::new(0);
     let damaged = ConsumeFailure::Damaged { offset, error: RecordsError::Checksum };
     assert_eq!(consumer.next_batches(SECOND).await, Err(damaged));
     let reason = "its decoder returned 1 records instead of 2".to_owned();
@@ -109,7 +110,8 @@ async fn opaque_batch_needs_feature_level_5() {
 async fn only_records_in_flight_are_unknown_after_a_close_or_a_timeout() {
     let timed_out = ProduceFailure::TooLate(String::new());
     for (closes, expected) in [(true, PartitionError::from(ClientError::Closed).into()), (false, timed_out)] {
-        let (manager, mut sends) = (Cluster::at_level(6).manager().await, JoinSet::new());
+        let manager = Cluster::at_level(6).manager().await;
+        let mut sends = JoinSet::new();
         let settings = ProducerSettings { batch_records: 1, ..ProducerSettings::default() };
         let producer = Arc::new(Producer::new(Arc::clone(&manager), "t", settings));
         for producer in vec![producer; to_usize(LANES) + 1] {

@@ -94,7 +94,8 @@ async fn learner_cannot_be_stopped_if_the_leader_applies_its_promotion_during_th
 }
 
 fn status_of_lagging_leader() -> Reply {
-    let (node, last) = (id(1), LogIndex::new(2));
+    let node = id(1);
+    let last = LogIndex::new(2);
     let raft = RaftStatus {
         role: Role::Leader,
         term: Term::new(1),
@@ -145,7 +146,8 @@ async fn leadership_transfer_fails_if_another_voter_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn closed_operation_is_unknown_once_a_nested_one_has_written() {
     let client = Cluster::default().replies([done(&())]).client();
-    let (idle, outer) = (client.begin_operation().await.unwrap(), client.begin_operation().await.unwrap());
+    let idle = client.begin_operation().await.unwrap();
+    let outer = client.begin_operation().await.unwrap();
     outer.begin_operation().await.unwrap().propose(Bytes::from("command")).await.unwrap();
     client.close();
     assert_eq!(idle.members().await, Err(ClientError::Closed));
@@ -164,7 +166,8 @@ async fn reply_of_another_kind_is_not_taken_for_an_earlier_release() {
 #[tokio::test(start_paused = true)]
 async fn stale_topic_command_succeeds_only_if_its_change_is_in_effect() {
     let cluster = Cluster::at_level(6);
-    let (manager, none) = (cluster.manager().await, TopicChanges::default());
+    let manager = cluster.manager().await;
+    let none = TopicChanges::default();
     cluster.replies([ordered(Err(Refusal::TopicVersionStale { current: 9 }))]);
     for (changes, is_made) in [
         (TopicChanges { min_in_sync: Some(2), ..none }, true),

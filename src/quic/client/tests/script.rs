@@ -44,7 +44,8 @@ struct State {
 
 impl Cluster {
     pub(crate) fn at_level(level: u16) -> Cluster {
-        let (cluster, nodes) = (Cluster::default(), [1, 2, 3].map(id));
+        let cluster = Cluster::default();
+        let nodes = [1, 2, 3].map(id);
         for node in nodes {
             let registration = Registration::new(node, Token::new(0), BootId::new(1), address(node));
             let outcome =
@@ -146,7 +147,8 @@ pub(crate) fn record() -> Record {
 
 /// Returns a batch of the first leader epoch.
 pub(crate) fn batch(first: u64, count: u32) -> Batch {
-    let (epoch, records) = (LeaderEpoch::new(1), records::encode(&vec![record(); to_usize(count)]));
+    let epoch = LeaderEpoch::new(1);
+    let records = records::encode(&vec![record(); to_usize(count)]);
     Batch { first: Offset::new(first), epoch, count, stamp: None, time: WallSeconds(1), records }
 }
 

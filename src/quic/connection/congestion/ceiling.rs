@@ -35,7 +35,8 @@ impl Ceiling {
 
     /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
     pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
-        let ((began, acknowledged), length) = (self.period, shortest + QUEUE_MAX);
+        let (began, acknowledged) = self.period;
+        let length = shortest + QUEUE_MAX;
         if now >= began + length {
             self.previous = scale(acknowledged, length, now - began);
             self.period = (now, 0);
@@ -51,7 +52,8 @@ mod tests {
 
     #[test]
     fn ceiling_follows_the_rate_of_a_path_with_a_long_queue() {
-        let (began, shortest) = (Instant::now(), Duration::from_millis(50));
+        let began = Instant::now();
+        let shortest = Duration::from_millis(50);
         let mut ceiling = Ceiling::new(began);
         for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + EXTRA_BYTES)] {
             let began = ceiling.period.0;

@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn shortest_round_trip_follows_the_route_but_not_the_queue_of_a_busy_sender() {
-        let (mut now, lifetime_min) = (Instant::now(), Duration::from_millis(20));
+        let mut now = Instant::now();
+        let lifetime_min = Duration::from_millis(20);
         let mut shortest = ShortestRoundTrip::new(now);
         for (packets, round_trip_ms, is_app_limited, expected_ms) in [
             (20, 45, true, 20),

@@ -34,7 +34,8 @@ impl Acceptor {
 
     /// Returns the configuration for one handshake of a node, which resumes no sessions.
     pub(in crate::quic) fn for_handshake(mut self, expired: ExpiredPeer) -> Option<Arc<quinn::ServerConfig>> {
-        let (crypto, wall) = (Arc::clone(self.tls.crypto_provider()), Arc::clone(&self.tls.time_provider));
+        let crypto = Arc::clone(self.tls.crypto_provider());
+        let wall = Arc::clone(&self.tls.time_provider);
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .ok()?
@@ -112,7 +113,8 @@ mod tests {
     fn holder_of_an_expired_certificate_is_noted_only_if_a_trusted_ca_issued_it() {
         let expires = Duration::from_secs(1 << 33);
         let [own, foreign] = ["demo"; 2].map(|name| {
-            let (authority, holder) = (Authority::generate(name).unwrap(), "shop.client".parse().unwrap());
+            let authority = Authority::generate(name).unwrap();
+            let holder = "shop.client".parse().unwrap();
             authority.issue_named(holder, name.parse().unwrap(), std::time::UNIX_EPOCH + expires).unwrap()
         });
         for (peer, noted) in [(&own, Some(own.sender())), (&foreign, None)] {

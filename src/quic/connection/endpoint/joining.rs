@@ -124,7 +124,8 @@ pub(in crate::quic) enum NotConnected {
 impl JoinEndpoint {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
         let config = endpoint_config(&secrets(environment.entropy).0, environment.entropy);
-        let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
+        let socket = Arc::clone(&environment.socket);
+        let runtime = Arc::clone(&environment.runtime);
         Ok(JoinEndpoint {
             quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
             environment,
@@ -196,7 +197,8 @@ impl ServerCertVerifier for ByHash {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = || {
             let named = others.iter().find(|other| authority_hash(other) == Some(self.authority));
-            let (mut roots, own) = (RootCertStore::empty(), ParsedCertificate::try_from(own)?);
+            let mut roots = RootCertStore::empty();
+            let own = ParsedCertificate::try_from(own)?;
             roots.add(named.ok_or(CertificateError::UnknownIssuer)?.clone())?;
             verify_server_cert_signed_by_trust_anchor(&own, &roots, others, now, self.algorithms.all)?;
             verify_server_name(&own, name)

@@ -178,7 +178,8 @@ impl Environment {
         let runtime = Arc::new(quinn::TokioRuntime);
         let socket = Arc::new(Udp::new(socket)?);
         let crypto = crypto_provider();
-        let (resolver, wall) = (Arc::new(SystemResolver), Arc::new(DefaultTimeProvider));
+        let resolver = Arc::new(SystemResolver);
+        let wall = Arc::new(DefaultTimeProvider);
         Ok(Environment { socket, runtime, resolver, crypto, wall, entropy: system_entropy()? })
     }
 }
@@ -295,8 +296,8 @@ impl ReloadableEndpoint {
         let mut tls_settings = self.tls_settings.clone();
         tls_settings.renewals += 1;
         check_chain(&tls_settings.crypto, &*tls_settings.wall, credentials)?;
-        let (acceptor, client) =
-            (acceptor(&tls_settings, credentials)?, client_config(&tls_settings, credentials)?);
+        let acceptor = acceptor(&tls_settings, credentials)?;
+        let client = client_config(&tls_settings, credentials)?;
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client) = client;
@@ -348,7 +349,8 @@ pub(in crate::quic) fn open_with(
     }
     let acceptor = acceptor(&tls_settings, credentials)?;
     let server = acceptor.as_ref().map(Acceptor::config);
-    let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
+    let socket = Arc::clone(&environment.socket);
+    let runtime = Arc::clone(&environment.runtime);
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
     let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
     let names = Arc::new(Names::new(Arc::clone(&environment.resolver)));
@@ -390,12 +392,14 @@ fn check_chain(
     wall: &dyn TimeProvider,
     credentials: &Credentials,
 ) -> Result<(), CredentialsError> {
-    let (roots, chain) = (roots(credentials)?, credentials.chain.clone());
+    let roots = roots(credentials)?;
+    let chain = credentials.chain.clone();
     CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(in_tls)?;
     let in_verifier = |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
     let now =
         wall.current_time().ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
-    let (own, authorities) = (&credentials.chain[0], &credentials.chain[1..]);
+    let own = &credentials.chain[0];
+    let authorities = &credentials.chain[1..];
     verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
@@ -460,7 +464,8 @@ fn acceptor(
     tls.alpn_protocols = vec![purpose.protocol().to_vec()];
     tls.send_tls13_tickets = 0;
     if let EndpointRole::Gossip(resumed) = purpose {
-        let (kept, resumed) = (ServerSessionMemoryCache::new(SESSIONS_MAX), Arc::clone(resumed));
+        let kept = ServerSessionMemoryCache::new(SESSIONS_MAX);
+        let resumed = Arc::clone(resumed);
         tls.session_storage = Arc::new(Sessions { kept, resumed });
         tls.send_tls13_tickets = TICKETS;
     }
@@ -619,7 +624,8 @@ mod tests {
             let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
             open(&environment, &credentials, &EndpointRole::Node).unwrap().0
         };
-        let (server, client) = (endpoint(1), endpoint(2));
+        let server = endpoint(1);
+        let client = endpoint(2);
         let address = server.local_addr().unwrap();
         tokio::spawn(async move {
             let connection = server.accept().await.unwrap().await.unwrap();

@@ -178,7 +178,8 @@ impl LogCopy {
         if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
             return Err(CopyError::Damaged);
         }
-        let (mut end, limit) = (left.start.next(), left.end.min(left.start.plus(PROBES_MAX)));
+        let mut end = left.start.next();
+        let limit = left.end.min(left.start.plus(PROBES_MAX));
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
         let mut epoch = if limit < left.end { FIRST_EPOCH } else { replicas.of.epoch };
         while end < limit {
@@ -195,7 +196,8 @@ impl LogCopy {
         let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
         self.lost.push(earlier.map_or(left.start, |earlier| earlier.start)..end);
         let count = saturating_u32(end.value() - left.start.value());
-        let (epoch, time) = (self.last.unwrap_or(epoch), WallSeconds::UNKNOWN);
+        let epoch = self.last.unwrap_or(epoch);
+        let time = WallSeconds::UNKNOWN;
         Ok(Batch { first: left.start, epoch, count, stamp: None, time, records: Bytes::new() })
     }
 }
@@ -316,7 +318,8 @@ mod tests {
     async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<What>, CopyError> {
         let client = Script::default().answers(answers.to_vec()).client();
         tokio::time::advance(REPAIR_WAIT).await;
-        let (epoch, leader) = (LeaderEpoch::new(epoch), address(id(1)));
+        let epoch = LeaderEpoch::new(epoch);
+        let leader = address(id(1));
         let of = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 };
         copy.step(&Reach { client: &client, of }).await
     }
@@ -341,7 +344,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_first_batch_may_begin_before_the_requested_offset() {
-        let (mut copy, at) = (begun(2, 9).await, Offset::new);
+        let mut copy = begun(2, 9).await;
+        let at = Offset::new;
         assert_matches!(step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await, Err(CopyError::OtherRecords));
         let trimmed =
             [What::Restart(at(0)), What::Append(batch(0, 4)), What::Trim(at(2)), What::Committed(at(4))];
@@ -352,7 +356,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_first_damaged_batch_waits_for_a_repair() {
-        let (mut copy, at) = (begun(0, 4).await, Offset::new);
+        let mut copy = begun(0, 4).await;
+        let at = Offset::new;
         let long_ago = copy.failing_since.take();
         let corrupt = Batch { records: "not a batch".into(), ..batch(0, 2) };
         assert_matches!(step(&mut copy, 3, &[consumed(&[corrupt])]).await, Err(CopyError::Damaged));
@@ -367,7 +372,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn epochs_do_not_decrease_after_long_damage_at_the_start() {
-        let (mut copy, intact) = (begun(0, PROBES_MAX + 1).await, batch(PROBES_MAX, 1));
+        let mut copy = begun(0, PROBES_MAX + 1).await;
+        let intact = batch(PROBES_MAX, 1);
         let answers: Vec<Told> = (0..PROBES_MAX).map(|_| damaged()).collect();
         let changes = step(&mut copy, 3, &answers).await.unwrap();
         let What::Append(lost) = &changes[0] else { panic!("{changes:?}") };

@@ -38,7 +38,8 @@ impl Export<'_> {
     ) -> Result<Export<'_>, OnlineBackupError> {
         let key = client.draw_key();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes }));
-        let (mut call, mut outdated) = (Call::new(&request, client.now() + client.patience()), None);
+        let mut call = Call::new(&request, client.now() + client.patience());
+        let mut outdated = None;
         let error = loop {
             let begun = call.begin(client.now(), &mut client.nodes());
             let address = match begun {
@@ -77,10 +78,11 @@ impl Export<'_> {
     /// Copies the snapshot, the entries and the database.
     pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
         let Source { standing, snapshot: at, membership, term, last, .. } = self.source.clone();
-        let (snapshot, hard_state) =
-            (Snapshot { at, membership, state: Bytes::new() }, HardState { term, vote: None, commit: last });
+        let snapshot = Snapshot { at, membership, state: Bytes::new() };
+        let hard_state = HardState { term, vote: None, commit: last };
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
-        let (mut head, mut number) = (Some(BackupFrame::Head(Box::new(head))), 0);
+        let mut head = Some(BackupFrame::Head(Box::new(head)));
+        let mut number = 0;
         output.writer.put(&BackupFrame::OfCluster)?;
         let interrupted = |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
         while let Some(part) = self.read_part(&mut number).await.map_err(interrupted)? {

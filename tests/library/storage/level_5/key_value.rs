@@ -90,7 +90,8 @@ fn client_file_is_read_with_all_of_its_parts() {
 /// Only the binary reads a position file, so it consumes from a node that runs on the released data with new certificates.
 #[tokio::test]
 async fn consume_resumes_at_the_position_in_the_file() {
-    let (data, folder) = (copy_of("0.1.3/node"), TempDir::new().unwrap());
+    let data = copy_of("0.1.3/node");
+    let folder = TempDir::new().unwrap();
     std::fs::copy(released("orders.position"), folder.path().join("orders.position")).unwrap();
     run(folder.path(), "certs --cluster prod --out certs --nodes 1").await;
     let config = format!(

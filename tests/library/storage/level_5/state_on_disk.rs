@@ -25,7 +25,8 @@ use crate::storage::released::copy_of;
 
 #[test]
 fn journal_keeps_the_replay_from_applying_a_command_twice() {
-    let (data, folder) = (copy_of("0.1.3/disk-store"), TempDir::new().unwrap());
+    let data = copy_of("0.1.3/disk-store");
+    let folder = TempDir::new().unwrap();
     let database = folder.path().join("state.redb");
     std::fs::copy(released("state.redb"), &database).unwrap();
     assert_eq!(journal_numbers(&database), [0, 3, 5], "the stamp, and the last call of each commit");

@@ -24,7 +24,8 @@ const COUNT: u64 = 60;
 
 /// Returns the store, and the number of segments that it has replayed.
 fn resume(folder: &Path) -> Result<(SegmentStorage<SystemFolder>, usize), StorageError> {
-    let (folder, read) = (SystemFolder::claim(folder)?, Cell::new(0));
+    let folder = SystemFolder::claim(folder)?;
+    let read = Cell::new(0);
     let store = SegmentStorage::resume_sized(folder, &owner(1), 2, SEGMENT_BYTES, |progress| {
         read.set(progress.read)
     })?;
@@ -43,7 +44,8 @@ fn long_log(compacted: u64) -> tempfile::TempDir {
 
 /// Flips bits of one byte in the second batch of partition 0.
 fn damage(folder: &Path, bits: u8) {
-    let (path, records) = (folder.join("log-0000000000000001"), batch(1).records);
+    let path = folder.join("log-0000000000000001");
+    let records = batch(1).records;
     let mut bytes = fs::read(&path).unwrap();
     let at = bytes.windows(records.len()).position(|found| *found == records).unwrap();
     bytes[at + 100] ^= bits;
@@ -80,7 +82,8 @@ fn startup_reads_only_past_the_checkpoint_and_recovers_everything() {
 
 #[test]
 fn a_checkpoint_that_is_damaged_or_of_another_log_is_ignored() {
-    let (folder, other) = (long_log(30), tempfile::tempdir().unwrap());
+    let folder = long_log(30);
+    let other = tempfile::tempdir().unwrap();
     drop(filled(other.path(), 0));
     drop(filled(other.path(), COUNT));
     let mut damaged = fs::read(folder.path().join("checkpoint")).unwrap();
@@ -148,7 +151,8 @@ fn append(number: u64) -> WriteBatch {
 fn short_log(second: impl FnOnce(&mut WriteBatch)) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut store = open(folder.path());
-    let ([birth, log], mut damaged) = (batches(), append(1));
+    let [birth, log] = batches();
+    let mut damaged = append(1);
     second(&mut damaged);
     for write in [&birth, &log, &append(0), &damaged, &append(2)] {
         store.write(write).unwrap();
@@ -203,7 +207,8 @@ fn the_checkpoint_advances_past_a_damaged_payload() {
 
 /// Makes the damaged write look like one of an earlier version: its seal becomes the high watermark of some partition.
 fn unseal(folder: tempfile::TempDir) -> tempfile::TempDir {
-    let (path, records) = (folder.path().join("log-0000000000000001"), batch(1).records);
+    let path = folder.path().join("log-0000000000000001");
+    let records = batch(1).records;
     let mut bytes = fs::read(&path).unwrap();
     let payload = bytes.windows(100).position(|found| *found == records[..100]).unwrap();
     let number = bytes[..payload - 9].windows(4).rposition(|found| found == [0xff; 4]).unwrap();
@@ -308,7 +313,8 @@ fn damaged_header_of_a_segment_or_a_write_costs_no_record_and_is_written_back() 
 fn damaged_header_of_an_empty_write_at_the_end_of_a_segment_is_rebuilt() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log-0000000000000001");
-    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    let mut store = open(folder.path());
+    let [birth, _] = batches();
     store.write(&birth).unwrap();
     let before = fs::read(&path).unwrap();
     store.write(&WriteBatch::default()).unwrap();
@@ -388,12 +394,14 @@ fn damage_before_the_checkpoint_does_not_fail_a_start_if_a_later_snapshot_covers
 #[test]
 fn damage_that_reaches_beyond_a_payload_fails_a_start() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    let mut store = open(folder.path());
+    let [birth, _] = batches();
     for write in [birth, append(0), append(1), append(2)] {
         store.write(&write).unwrap();
     }
     drop(store);
-    let (path, records) = (folder.path().join("log-0000000000000001"), batch(1).records);
+    let path = folder.path().join("log-0000000000000001");
+    let records = batch(1).records;
     let sound = fs::read(&path).unwrap();
     let payload = sound.windows(records.len()).position(|found| *found == records).unwrap();
     for at in payload - 32..=payload {
@@ -409,7 +417,8 @@ fn damage_that_reaches_beyond_a_payload_fails_a_start() {
 #[test]
 fn torn_payload_at_the_end_of_the_log_is_not_corruption() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    let mut store = open(folder.path());
+    let [birth, _] = batches();
     for write in [birth, append(0), append(1)] {
         store.write(&write).unwrap();
     }
@@ -496,7 +505,8 @@ fn partly_repaired_placeholder_does_not_overlap_the_repaired_batch() {
     let [first, _, ..] = lost(&mut store)[..] else { panic!("a segment has several batches") };
     let repair = Upkeep::Repair { partition: partition(0), batches: vec![batch(first)] };
     assert_eq!(store.upkeep(&repair), Ok(UpkeepResult::Repaired(1)));
-    let (logs, mut end) = (store.recover().unwrap().logs, Offset::new(0));
+    let logs = store.recover().unwrap().logs;
+    let mut end = Offset::new(0);
     let read = store.read_all(&logs, &mut |id, batch| {
         if id == partition(0) {
             assert_eq!(batch.first, end);
@@ -509,7 +519,8 @@ fn partly_repaired_placeholder_does_not_overlap_the_repaired_batch() {
 
 #[test]
 fn salvage_reads_a_log_that_ends_with_a_gap() {
-    let (folder, rest) = (long_log(30), tempfile::tempdir().unwrap());
+    let folder = long_log(30);
+    let rest = tempfile::tempdir().unwrap();
     drop(with_gap(folder.path()));
     for name in ["log-0000000000000001", "log-0000000000000002.gap"] {
         fs::copy(folder.path().join(name), rest.path().join(name)).unwrap();
@@ -521,7 +532,8 @@ fn salvage_reads_a_log_that_ends_with_a_gap() {
 #[test]
 fn salvage_prefers_a_repaired_batch_to_one_whose_truncation_is_lost() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    let mut store = open(folder.path());
+    let [birth, _] = batches();
     let new = Batch { epoch: LeaderEpoch::new(2), records: batch(1).records, ..batch(0) };
     let changes = [What::Truncate(Offset::new(0)), What::Append(new.clone())];
     let logs = changes.map(|what| Change { partition: partition(0), what }).into();

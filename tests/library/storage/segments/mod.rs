@@ -102,7 +102,8 @@ fn all_batches_are_read_in_order_while_some_are_moved() {
     }
     drop(store);
     assert!(!folder.path().join("log-0000000000000001").exists());
-    let (mut store, mut found) = (open(folder.path()), Vec::new());
+    let mut store = open(folder.path());
+    let mut found = Vec::new();
     let logs = store.recover().expect("a sound store").logs;
     let read = store.read_all(&logs, &mut |partition, batch| {
         found.push((partition, batch));
@@ -252,7 +253,8 @@ fn deleted_records_leave_the_disk_and_the_others_are_read() {
     let durable = store.recover().expect("a sound store");
     assert_eq!(durable.logs.iter().count(), 1);
     for number in 0..COUNT {
-        let (from, until) = (Offset::new(number), Offset::new(number + 1));
+        let from = Offset::new(number);
+        let until = Offset::new(number + 1);
         let read = Read { partition: partition(0), from, until, bytes: 1 };
         assert_eq!(store.read(&read), Ok(vec![batch(number)]));
     }

@@ -11,7 +11,8 @@ use crate::support::{Nodes, text};
 type Ca = CertifiedIssuer<'static, KeyPair>;
 
 fn create_ca(name: &str, parent: Option<&Ca>) -> Ca {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("entropy"));
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().expect("entropy");
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     match parent {
@@ -24,7 +25,8 @@ fn create_ca(name: &str, parent: Option<&Ca>) -> Ca {
 #[test]
 fn signer_and_restore_follow_a_change_to_an_intermediate_ca() {
     let mut site = Site(Nodes::prepare(""));
-    let (folder, ports) = (site.0.folder.path().to_owned(), site.0.ports.clone());
+    let folder = site.0.folder.path().to_owned();
+    let ports = site.0.ports.clone();
     let place = |node| format!("--address 127.0.0.1:{} --folder n{node}", ports[&node]);
     site.succeeds(&format!("init --cluster prod {}", place(1)));
     site.spawn(1, "run --config n1/node.yaml");
@@ -65,7 +67,8 @@ fn signer_and_restore_follow_a_change_to_an_intermediate_ca() {
 #[test]
 fn init_takes_care_of_a_ca_and_tokens_outlive_an_intermediate_one() {
     let mut site = Site(Nodes::prepare(""));
-    let (root, ports) = (create_ca("root", None), site.0.ports.clone());
+    let root = create_ca("root", None);
+    let ports = site.0.ports.clone();
     let [first, second] = ["first", "second"].map(|name| create_ca(name, Some(&root)));
     fs::create_dir_all(site.0.folder.path().join("n1/authority")).expect("a writable folder");
     site.write("n1/authority/ca.pem", &[first.pem(), root.pem(), first.key().serialize_pem()].concat());
@@ -79,7 +82,8 @@ fn init_takes_care_of_a_ca_and_tokens_outlive_an_intermediate_one() {
     let token = site.succeeds("token create --config n1/node.yaml");
     site.write("n1/authority/ca.pem", &(second.pem() + &root.pem()));
     site.write("n1/authority/ca.key", &second.key().serialize_pem());
-    let (member, own) = (ports[&1], ports[&2]);
+    let member = ports[&1];
+    let own = ports[&2];
     site.succeeds(&format!(
         "join 127.0.0.1:{member} --token {} --address 127.0.0.1:{own} --folder n2",
         token.trim()

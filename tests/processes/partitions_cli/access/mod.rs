@@ -202,7 +202,8 @@ fn client_file_is_read_however_it_was_saved_and_never_quoted() {
     let site = Site(Nodes::prepare(""));
     site.0.configure(1, &[2]);
     site.issue("shop.client");
-    let (file, path) = (site.read("shop.client.pem"), site.0.folder.path().join("saved.pem"));
+    let file = site.read("shop.client.pem");
+    let path = site.0.folder.path().join("saved.pem");
     let utf16 =
         format!("\u{feff}{file}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [utf16, file.replace('\n', "\r").into_bytes(), file.replace('\n', "\n  ").into_bytes()] {

@@ -61,7 +61,8 @@ fn start_writers(client: &Client, partitions: &Arc<PartitionManager>, running: &
         });
     }
     for acks in [Acks::All, Acks::Leader] {
-        let (producer, client) = (producer(partitions, acks), client.clone());
+        let producer = producer(partitions, acks);
+        let client = client.clone();
         repeat(&mut tasks, ("records", running), move || {
             let producer = producer.clone();
             async move { _ = producer.send(Record { key: None, value: "x".into() }).await.expect("a record") }
@@ -111,7 +112,8 @@ async fn five_minutes_of_renewals_and_a_new_ca_disturb_no_call() {
     let site = Site::start();
     site.succeeds("certs --cluster prod --out new --nodes 1");
     renew_all(&site, ".");
-    let (client, running) = (site.client("shop.client"), watch::Sender::new(()));
+    let client = site.client("shop.client");
+    let running = watch::Sender::new(());
     let partitions = PartitionManager::open(client.clone(), PartitionSettings::default()).await;
     let partitions = Arc::new(partitions.expect("the metadata"));
     partitions.create_topic(NewTopic::new("orders", 1)).await.expect("a topic");

@@ -112,7 +112,8 @@ impl Permissions {
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
     fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
-        let ((mut model, settled), needed) = (self.model_at(applied.min(self.known)), grants_of_programs());
+        let (mut model, settled) = self.model_at(applied.min(self.known));
+        let needed = grants_of_programs();
         model.suspends(programs, &needed)
             || self.requested[settled..].iter().any(|change| {
                 model.apply(change);
@@ -151,7 +152,8 @@ impl Permissions {
         }
         let sender =
             process.sender.filter(|it| it.principal.role() == *from).unwrap_or_else(|| (*from).into());
-        let (commit, is_repeated) = (process.commit, process.asked.contains_key(id));
+        let commit = process.commit;
+        let is_repeated = process.asked.contains_key(id);
         let is_removed =
             matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
         self.requested.extend(Change::in_request(request));
@@ -290,7 +292,8 @@ impl PendingRequest {
                 READS
             }
         };
-        let (mut session, is_proposal) = (None, matches!(request, Request::Propose(_)));
+        let mut session = None;
+        let is_proposal = matches!(request, Request::Propose(_));
         let (needs, is_in_order) = if let Request::Propose(proposal) = request {
             if let Proposal::Once { ticket, .. } = proposal {
                 session = Some(ticket.session);

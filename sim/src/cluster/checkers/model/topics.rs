@@ -243,7 +243,8 @@ mod tests {
     #[test]
     fn refusal_needs_a_true_reason() {
         let (_, metadata) = metadata();
-        let (topics, topic) = (Topics::of(&metadata), place(&metadata).topic);
+        let topics = Topics::of(&metadata);
+        let topic = place(&metadata).topic;
         let current = u32::try_from(metadata.partitions()).unwrap();
         let command = Command::AddPartitions { topic, from: 0, assignments: Vec::new() };
         let is_true = |refusal| topics.justifies(&command, &refusal, &metadata);

@@ -28,7 +28,8 @@ impl Records {
 
     /// Gives up the committed records that the winner of an unclean election lacks.
     fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
-        let (log, has) = (winner.log(), self.log(node, id).map(places));
+        let log = winner.log();
+        let has = self.log(node, id).map(places);
         let committed = self.committed.entry(id).or_default();
         let starts = self.starts.get(&id).copied().unwrap_or_default();
         self.superseded.push((id, committed.clone(), starts.ordered));

@@ -381,7 +381,8 @@ impl Records {
 
     /// Keeps the batches that a trim drops, since a leader may commit and drop a batch before its next check.
     fn keep_dropped(&mut self, node: u64, change: &Change) {
-        let (id, log) = (change.partition, self.logs.get(&node).and_then(|logs| logs.get(change.partition)));
+        let id = change.partition;
+        let log = self.logs.get(&node).and_then(|logs| logs.get(change.partition));
         if let (What::Trim(start), Some(log)) = (&change.what, log) {
             let dropped = log.batches().take_while(|batch| batch.end() <= *start).cloned();
             self.dropped.entry((node, id)).or_default().extend(dropped);
@@ -440,7 +441,8 @@ impl Records {
         }
         let written = self.written.entry((id, batch.first, batch.epoch));
         if *written.or_insert_with(|| batch.records.clone()) != batch.records {
-            let (first, epoch) = (batch.first, batch.epoch);
+            let first = batch.first;
+            let epoch = batch.epoch;
             return violation(format!(
                 "node {node} writes another batch of epoch {epoch} at {first} of {id} than was there"
             ));
@@ -460,7 +462,8 @@ impl Records {
         self.retained.note(node, metadata);
         for (id, replica) in replicas.iter() {
             self.announced.remove(&(id, node));
-            let (view, log) = (replica.view(), replica.log());
+            let view = replica.view();
+            let log = replica.log();
             let now = ReplicaState {
                 leads: replica.leads(),
                 high_watermark: replica.high_watermark(),
@@ -654,7 +657,8 @@ impl Records {
             let ends = |node: &NodeId| self.log_end(node.value(), id);
             let Some(leader) = who_commits(metadata, members, id, record) else { continue };
             if let Some(node) = record.in_sync.iter().find(|node| ends(node) != ends(&leader)) {
-                let (has, all) = (ends(node), ends(&leader));
+                let has = ends(node);
+                let all = ends(&leader);
                 return Some(format!("node {node} has {id} up to {has}, its leader {leader} up to {all}"));
             }
             let judged = self.judged.get(&(leader.value(), id)).copied().unwrap_or_default();
@@ -768,7 +772,8 @@ impl Committed {
     ) -> Verdict {
         let all = written.and_then(|written| records_in(written, count)).unwrap_or_default();
         for (record, place) in all.into_iter().zip(0..) {
-            let (value, offset) = (record.value, first.plus(place));
+            let value = record.value;
+            let offset = first.plus(place);
             if let Some(before) = self.values.insert(value.clone(), offset) {
                 return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
             }

@@ -15,7 +15,8 @@ impl Records {
     }
 
     pub(super) fn note_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
-        let (led, start) = (replica.leads().or(self.leads.get(&(node, id)).copied()), replica.log().start);
+        let led = replica.leads().or(self.leads.get(&(node, id)).copied());
+        let start = replica.log().start;
         if led.is_none() {
             return;
         }

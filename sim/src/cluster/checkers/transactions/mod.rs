@@ -134,7 +134,8 @@ impl Transactions {
     fn judge_answers(&self, read: LogIndex, applied: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=read) {
             let is_unknown = is_answer_of_first_release(answer);
-            let (answer, expected) = (decode_answer::<Transacted>(answer).ok(), self.answers.get(at));
+            let answer = decode_answer::<Transacted>(answer).ok();
+            let expected = self.answers.get(at);
             let is_right = match (&answer, expected) {
                 (None, Some(Err(refusal))) => is_unknown && is_too_early(refusal),
                 (Some(Ok(found)), Some(Ok(expected))) => agrees(found, expected),
@@ -192,7 +193,8 @@ mod tests {
 
     /// Executes them in the log and in the real map. `tamper` changes what the state machine gets.
     fn played(tamper: impl Fn(&mut Transaction)) -> Transactions {
-        let (mut checker, mut map) = (Transactions::default(), KeyValue::default());
+        let mut checker = Transactions::default();
+        let mut map = KeyValue::default();
         for (at, transaction) in (3..).map(LogIndex::new).zip(some()) {
             let mut context = Context::new(at, TRANSACTIONS);
             context.session = Some(SESSION);

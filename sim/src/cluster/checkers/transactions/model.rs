@@ -124,7 +124,8 @@ impl Model {
     }
 
     fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
-        let (mut held, mut deleted) = (0, 0);
+        let mut held = 0;
+        let mut deleted = 0;
         for operation in operations {
             if let Operation::Put { key, is_held: true, .. } = operation {
                 let session = session.ok_or(Refusal::NoSession)?;

@@ -67,7 +67,8 @@ impl Checkers {
             let verdict = self.access.committed(at.index, self.copies.content(at));
             self.note(verdict);
             if let Some(coordination) = &mut self.coordination {
-                let (content, level) = (self.copies.content(at), self.copies.feature_level());
+                let content = self.copies.content(at);
+                let level = self.copies.feature_level();
                 coordination.committed(at.index, content, level);
             }
             let verdict =

@@ -36,7 +36,8 @@ const READ_BYTES: usize = 64 * 1024;
 /// Panics if the database violates this.
 pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
     let medium = R::Medium::default();
-    let (mut database, history) = (create::<R>(&medium), history::<R>(seed, TRANSACTIONS));
+    let mut database = create::<R>(&medium);
+    let history = history::<R>(seed, TRANSACTIONS);
     let mut views = Vec::new();
     for (number, before) in (1..=TRANSACTIONS).zip(&history) {
         apply::<R>(&mut database, seed, number);
@@ -82,9 +83,11 @@ fn commit_until_killed<R: DatabaseRig>(order: &Order, seed: u64) {
 }
 
 fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
-    let (mut expected, mut random) = (Vec::new(), Seed::new(seed).stream("kills", 0));
+    let mut expected = Vec::new();
+    let mut random = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILLS {
-        let (medium, survives) = (R::Medium::default(), random.between(2, TRANSACTIONS));
+        let medium = R::Medium::default();
+        let survives = random.between(2, TRANSACTIONS);
         child::kill_in_commit(test, medium.real_path().expect("it has a path"), survives, &mut random);
         let (number, found) = reopen::<R>(&medium);
         if to_usize(number) >= expected.len() {
@@ -95,11 +98,13 @@ fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
 }
 
 fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
-    let (history, mut random) = (history::<R>(seed, TRANSACTIONS), Seed::new(seed).stream("crashes", 0));
+    let history = history::<R>(seed, TRANSACTIONS);
+    let mut random = Seed::new(seed).stream("crashes", 0);
     let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
     for (last, cut) in (1..=TRANSACTIONS).flat_map(|last| cuts.map(|cut| (last, cut))) {
         let medium = R::Medium::default();
-        let (mut database, mut synced) = (create::<R>(&medium), 0);
+        let mut database = create::<R>(&medium);
+        let mut synced = 0;
         for number in 1..=last {
             medium.settle();
             let sync = random.chance(1, 2);
@@ -137,7 +142,8 @@ fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced
 /// Panics if the database violates this.
 pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let media = [(); 2].map(|()| R::Medium::default());
-    let (mut original, mut copy) = (filled::<R>(&media[0], seed), filled::<R>(&media[1], !seed));
+    let mut original = filled::<R>(&media[0], seed);
+    let mut copy = filled::<R>(&media[1], !seed);
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
     if copy.copy_method() == CopyMethod::File {

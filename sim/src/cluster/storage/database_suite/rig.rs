@@ -121,7 +121,8 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
 
 /// Commits transaction `number` with a new record, and deletes an old one. The numbers differ in several bytes.
 pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
-    let (new, old) = (number * 255, number.saturating_sub(3) * 255);
+    let new = number * 255;
+    let old = number.saturating_sub(3) * 255;
     database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync)?;
     if sync { database.sync_commits() } else { Ok(()) }
 }

@@ -162,7 +162,8 @@ impl Life {
             let from = Offset::new(self.choices.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.choices.between(from.value(), log.end().value() + 1));
             let read = Read { partition, from, until, bytes: 1500 };
-            let (found, all) = (store.read(&read)?, self.records.read(&read));
+            let found = store.read(&read)?;
+            let all = self.records.read(&read);
             assert!(all.starts_with(&found), "{read:?} of {log:?} gives {found:?}");
             assert_eq!(found.is_empty(), all.is_empty(), "{read:?} of {log:?}");
         }
@@ -202,7 +203,8 @@ impl Life {
 
     /// Adds entries at the end of the log, or in place of its last entries.
     fn entries(&mut self, batch: &mut WriteBatch) {
-        let (start, last) = (self.start().index.value(), self.last().index.value());
+        let start = self.start().index.value();
+        let last = self.last().index.value();
         let first =
             if self.choices.chance(1, 4) { self.choices.between(start + 1, last + 2) } else { last + 1 };
         let term = self.durable.hard_state.term;
@@ -214,7 +216,8 @@ impl Life {
 
     /// Saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
     fn save(&mut self) -> Step {
-        let (start, last) = (self.start().index.value(), self.last().index.value());
+        let start = self.start().index.value();
+        let last = self.last().index.value();
         let index = LogIndex::new(self.choices.between(start + 1, last + 4));
         let term = self.durable.hard_state.term.max(Term::new(1));
         let membership = Membership::of_voters([node(1), node(2)]);
@@ -258,7 +261,8 @@ fn advance<R: Rig>(rig: &R, store: &mut R::Store, life: &mut Life) -> Step {
 
 /// Checks that a store returns what was written to it, including after it is reopened.
 pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
     for number in 0..steps {
@@ -275,7 +279,8 @@ pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
 
 /// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
 pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
@@ -326,7 +331,8 @@ fn continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, m
 
 /// Checks that the state recovered after a killed process survives an immediate power loss.
 pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
@@ -359,7 +365,8 @@ fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::St
 
 /// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
 pub fn survives_its_ends<R: Rig>(seed: u64) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut random = Seed::new(seed).stream("fate", 0);
     let mut in_flight = None;
     for process in 0..6 {
@@ -414,7 +421,8 @@ fn stays<R: Rig>(rig: &R, random: &mut Stream, what: &str) -> Durable {
 ///
 /// The recovered state must also survive a power loss, even though every later sync succeeds.
 pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut random = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..6 {
@@ -446,7 +454,8 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
 ///
 /// Only the last batch may be missing, because damage to it looks like a torn write.
 pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
-    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let rig = R::empty();
+    let mut life = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     let mut before_last = Durable::default();
     for _ in 0..steps {
@@ -482,8 +491,11 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
 
 /// Checks that two stores have the same contents after each operation of the same sequence.
 pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
-    let (a, b, mut life) = (A::empty(), B::empty(), Life::new(seed));
-    let (mut store_a, mut store_b) = (a.open().expect("empty"), b.open().expect("empty"));
+    let a = A::empty();
+    let b = B::empty();
+    let mut life = Life::new(seed);
+    let mut store_a = a.open().expect("empty");
+    let mut store_b = b.open().expect("empty");
     for _ in 0..steps {
         let step = life.step();
         for result in [carry_out(&mut store_a, &step), carry_out(&mut store_b, &step)] {
@@ -492,7 +504,8 @@ pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
         a.settle();
         b.settle();
         life.done(&step);
-        let (copy_a, copy_b) = (a.copy(), b.copy());
+        let copy_a = a.copy();
+        let copy_b = b.copy();
         let found_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
         let found_b = copy_b.open().and_then(|mut store| store.recover()).expect("a sound disk");
         assert_eq!(found_a, found_b, "after {step:?}");

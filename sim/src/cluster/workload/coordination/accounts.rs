@@ -95,8 +95,10 @@ impl Accountant<'_> {
 
     /// Draws a transaction, whose condition mostly holds if no other one was faster.
     fn draw(&self, value: Bytes, is_held: bool) -> Transaction {
-        let (actor, keys) = (self.actor, &self.keys);
-        let (from, to) = (keys.account(actor), keys.account(actor));
+        let actor = self.actor;
+        let keys = &self.keys;
+        let from = keys.account(actor);
+        let to = keys.account(actor);
         let test = match (self.known.get(&from), actor.below(9)) {
             (_, 8) => Test::Version(actor.below(3)),
             (None, 0) | (Some(_), 1) => Test::Present,
@@ -168,8 +170,8 @@ impl Accountant<'_> {
         if !self.has_transacted || self.keys.has_prefix() {
             return;
         }
-        let (client, past) =
-            (&self.keys.client, Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) });
+        let client = &self.keys.client;
+        let past = Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) };
         let transaction =
             Transaction::new().then(Operation::put(UNMODELLED, value.clone())).then(Operation::Scan(past));
         if let Err(refusal @ ClientError::Refused(_)) = self.actor.call(client.transact(&transaction)).await
@@ -250,8 +252,8 @@ impl Accountant<'_> {
     /// Reads a key from any node, which answers with the state at the index that it has applied.
     async fn read_stale(&self, key: Bytes) -> Option<()> {
         let host = 1 + self.actor.below(self.actor.shape().nodes);
-        let (address, request) =
-            (Names::default().own(host).name(), Request::QueryStale { query: key.clone() });
+        let address = Names::default().own(host).name();
+        let request = Request::QueryStale { query: key.clone() };
         if let Reply::Answer { applied, answer } = self.keys.client.request(&address, request).await.ok()?
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)
         {
@@ -263,7 +265,8 @@ impl Accountant<'_> {
 
     /// Sends one of the writes that need no transaction of the program. Later reads show their effects.
     async fn write_plainly(&self, value: Bytes) {
-        let (client, key) = (&self.keys.client, self.keys.account(self.actor));
+        let client = &self.keys.client;
+        let key = self.keys.account(self.actor);
         let expected = self.known.get(&key).map(|entry| entry.value.clone());
         match self.actor.below(4) {
             0 => self.actor.demand(client.compare_and_set(key, expected, value)).await,

@@ -52,7 +52,8 @@ impl Plan {
                 if actor.is_over() {
                     return;
                 }
-                let (client, name) = (actor.start(), actor.number << 32 | start);
+                let client = actor.start();
+                let name = actor.number << 32 | start;
                 match number % 6 {
                     2 => accounts::keep(&actor, &client, name, self.transacts_at).await,
                     3 => watcher::watch(&actor, &client, name).await,

@@ -63,7 +63,8 @@ pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes
 
 impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
-        let (actor, mut barrier) = (self.actor, 0);
+        let actor = self.actor;
+        let mut barrier = 0;
         while actor.works_on(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
             let (queue, turn) = match recipes[usize::from(actor.one_in(3))] {
                 Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
@@ -95,7 +96,8 @@ impl Participant<'_> {
 
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
     async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
-        let (actor, patience) = (self.actor, self.actor.millis(1, 200));
+        let actor = self.actor;
+        let patience = self.actor.millis(1, 200);
         let lease =
             if actor.one_in(8) { Lease::with_timeout(self.lease, patience) } else { self.lease.clone() };
         let entered = actor.call(async {
@@ -115,13 +117,15 @@ impl Participant<'_> {
     }
 
     fn tenure(&self, guard: &LockGuard, queue: String, turn: Turn) -> Tenure {
-        let (moment, token) = (self.actor.moment(), LogIndex::new(guard.token()));
+        let moment = self.actor.moment();
+        let token = LogIndex::new(guard.token());
         Tenure { queue: queue.into(), turn, token, since: moment.last, from: moment.now, until: moment.now }
     }
 
     /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
     async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
-        let (actor, mut tenure) = (self.actor, self.tenure(&guard, queue.prefix(RECIPE), turn));
+        let actor = self.actor;
+        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE), turn);
         let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
         let works = async {
             self.use_place(&guard, queue, turn).await;
@@ -198,7 +202,8 @@ impl Participant<'_> {
 
     /// Sends all participants of one round to a barrier, at different times.
     async fn meet(&self, name: &str) -> Result<(), ClientError> {
-        let (actor, waits) = (self.actor, self.actor.one_in(2));
+        let actor = self.actor;
+        let waits = self.actor.one_in(2);
         let pass = || async {
             sleep(actor.millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, PARTICIPANTS)).await?;

@@ -48,7 +48,8 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
         // A watch that stops waiting misses nothing.
         match actor.before(Phase::Over, timeout(actor.millis(50, 7000), actor.call(watch.next()))).await {
             Some(Ok(Ok(changes))) => {
-                let (range, changes) = (keys.range_in_store(range.clone()), keys.changes_in_store(changes));
+                let range = keys.range_in_store(range.clone());
+                let changes = keys.changes_in_store(changes);
                 actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
             }
             Some(Ok(Err(ClientError::Refused(_)))) => {
@@ -58,10 +59,8 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
             }
             Some(Ok(Err(_))) => actor.pause(50, 500).await,
             Some(Err(_)) | None if watch.after() > after => {
-                let (range, changes) = (
-                    keys.range_in_store(range.clone()),
-                    Changes { until: watch.after(), changes: Vec::new() },
-                );
+                let range = keys.range_in_store(range.clone());
+                let changes = Changes { until: watch.after(), changes: Vec::new() };
                 actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
             }
             Some(Err(_)) | None => {}
@@ -81,14 +80,16 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
 
 /// Watches from the start of the log, and then from the oldest position that the store says it has.
 async fn replay_history(actor: &Actor, keys: &Keys, name: u64) {
-    let (range, mut after) = (keys.all(), LogIndex::default());
+    let range = keys.all();
+    let mut after = LogIndex::default();
     for _ in 0..4 {
         let Ok(mut watch) = actor.call(keys.client.watch(range.clone(), Some(after))).await else { return };
         match timeout(actor.millis(200, 500), actor.call(watch.next())).await {
             Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => after = compacted.kept,
             // The history begins with the first transaction, which may be later.
             Ok(Ok(changes)) if after > LogIndex::default() => {
-                let (range, changes) = (keys.range_in_store(range), keys.changes_in_store(changes));
+                let range = keys.range_in_store(range);
+                let changes = keys.changes_in_store(changes);
                 return actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
             }
             Ok(_) | Err(_) => return,

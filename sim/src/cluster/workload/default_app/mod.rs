@@ -218,7 +218,8 @@ impl Application for DefaultApp {
             }
             Command::CompareAndSet { key, expected, value } => {
                 let stored = answer.map(|answer| answer == Answer::Stored);
-                let (expected, value) = (expected.as_ref().map(text), text(&value));
+                let expected = expected.as_ref().map(text);
+                let value = text(&value);
                 (key, RegisterAction::CompareAndSet { expected, value, stored })
             }
         };

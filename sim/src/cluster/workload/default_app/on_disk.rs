@@ -220,7 +220,8 @@ struct Rows<const RELEASE: u16>(ReadTransaction, Arc<ViewAge>);
 
 impl<const RELEASE: u16> Rows<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
-        let (mut ledger, mut state) = (Typed::default(), Vec::new());
+        let mut ledger = Typed::default();
+        let mut state = Vec::new();
         for row in self.0.open_table(ROWS)?.range(..HOARDED)? {
             state.extend_from_slice(row?.1.value());
         }

@@ -47,8 +47,8 @@ impl Retention {
         let calls = journal.iter().filter(|(number, _)| (1..i64::MAX.unsigned_abs()).contains(number));
         for record in calls.filter_map(|(_, record)| record.as_ref()) {
             for view in views.iter().filter_map(Weak::upgrade) {
-                let (retained, limit) =
-                    (self.written - view.opened_at, self.allowance + view.read.load(Ordering::Relaxed));
+                let retained = self.written - view.opened_at;
+                let limit = self.allowance + view.read.load(Ordering::Relaxed);
                 if retained > limit {
                     return Err(format!(
                         "a view retains {retained} bytes of calls, but may retain only {limit}"

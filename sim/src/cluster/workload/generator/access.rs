@@ -75,7 +75,9 @@ fn claim_sessions(actor: &Actor, began: LogIndex, sessions: &[SessionStatus]) {
 async fn change(caller: &Caller, name: Principal) -> Made {
     let Caller { actor, client, .. } = caller;
     let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
-    let (grants, revocation, meanwhile) = (vec![grant.clone()], Revocation::Name(name), actor.meanwhile());
+    let grants = vec![grant.clone()];
+    let revocation = Revocation::Name(name);
+    let meanwhile = actor.meanwhile();
     let way = actor.pick([
         Way::Restrict,
         Way::Grant,

@@ -71,13 +71,15 @@ async fn delete(actor: &Actor, group: &GroupPositions) -> Made {
 }
 
 async fn rewind(actor: &Actor, group: &GroupPositions) -> Made {
-    let (number, offset) = (actor.pick(0..2)?, Offset::new(actor.below(20)));
+    let number = actor.pick(0..2)?;
+    let offset = Offset::new(actor.below(20));
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
     let position = actor.call_with(topic(), GroupPositions::find(group, number, start)).await.ok()?;
     let is_there = start != StartAt::Offset(offset) || position.offset() == offset;
     actor.require(position.partition().number == number && is_there, (start, &position));
     if start == StartAt::Earliest {
-        let (partition, start) = (position.partition(), position.offset());
+        let partition = position.partition();
+        let start = position.offset();
         actor.tell(ClientResponse::Trimmed { partition, start });
     }
     let meanwhile = actor.meanwhile();

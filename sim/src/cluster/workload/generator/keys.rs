@@ -51,7 +51,8 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
 }
 
 async fn write(caller: &mut Caller, key: Bytes) -> Made {
-    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
+    let actor = &caller.actor.clone();
+    let client = &caller.client.clone();
     let value = Bytes::from(caller.unique().to_string());
     let command = Command::Put { key: key.clone(), value: value.clone() }.encode();
     let meanwhile = actor.meanwhile();
@@ -71,7 +72,8 @@ async fn write(caller: &mut Caller, key: Bytes) -> Made {
                 actor.require(found != expected, &found);
                 actor.claim(meanwhile, found, move |found, state| state.has_value(&key, found.as_ref()));
             } else if let Ok(at) = &written {
-                let (key, before) = (key.clone(), When::At(LogIndex::new(at.index.value() - 1)));
+                let key = key.clone();
+                let before = When::At(LogIndex::new(at.index.value() - 1));
                 actor
                     .claim(before, expected, move |expected, state| state.has_value(&key, expected.as_ref()));
             }
@@ -93,7 +95,8 @@ async fn lock(actor: &Actor, client: &Client) -> Made {
     let meanwhile = actor.meanwhile();
     let locked = actor.call(Client::lock(client, NAME, draw_lifetime(actor)));
     let guard = actor.before(Phase::Over, locked).await?.ok()?;
-    let (token, lease) = (guard.token(), LockGuard::lease(&guard).clone());
+    let token = guard.token();
+    let lease = LockGuard::lease(&guard).clone();
     actor.claim(meanwhile, token, |token, state| {
         Some(queue(state, Queue::Lock, NAME)?.first().is_some_and(|first| first.created.value() == *token))
     });

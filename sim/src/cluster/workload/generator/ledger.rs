@@ -43,7 +43,8 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
         0..6 => apply(caller).await?,
         6 | 7 => _ = query(actor, ledger, actor.draw(Query::draw)).await?,
         8 | 9 => {
-            let (seen, meanwhile) = (query(actor, ledger, Query::Deposited(0)).await?, actor.meanwhile());
+            let seen = query(actor, ledger, Query::Deposited(0)).await?;
+            let meanwhile = actor.meanwhile();
             let query = Query::Deposited(seen);
             let waits = timeout(actor.millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
             let deposited = actor.before(Phase::Over, waits).await?.ok()?.ok()?;
@@ -63,7 +64,8 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
 }
 
 async fn apply(caller: &mut Caller) -> Made {
-    let (actor, client) = (&caller.actor.clone(), &caller.client.clone());
+    let actor = &caller.actor.clone();
+    let client = &caller.client.clone();
     let command = match actor.draw(Command::draw) {
         _ if actor.shape().sets_alarms && actor.one_in(4) => Command::Alarm(actor.below(ALARM_MILLIS)),
         Command::Deposit(account, _) => Command::Deposit(account, caller.unique().into()),
@@ -122,7 +124,9 @@ fn is_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
 /// Waits until the next alarm has rung, which needs no other command.
 async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Made {
     let next = query(actor, ledger, Query::NextAlarm(0)).await.filter(|next| *next > 0)?;
-    let (query, began, meanwhile) = (Query::NextAlarm(next), actor.moment().now, actor.meanwhile());
+    let query = Query::NextAlarm(next);
+    let began = actor.moment().now;
+    let meanwhile = actor.meanwhile();
     let waits =
         timeout(Duration::from_millis(ALARM_MILLIS) + actor.timeout(), actor.call(ledger.watch(&query)));
     match actor.before(Phase::Over, waits).await? {

@@ -107,7 +107,8 @@ async fn change_metadata(
 /// Draws a valid command that only an operator may send.
 fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
-    let (epoch, seen) = (record.epoch, record.changed);
+    let epoch = record.epoch;
+    let seen = record.changed;
     Some(match actor.below(2) {
         0 => Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
         _ => Command::SetShare { node, seen, weight: 2, rack: None },

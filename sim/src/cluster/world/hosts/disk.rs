@@ -113,7 +113,8 @@ impl Disk for SimDisk {
         if job.uses_state_machine() || job.uses_copy() {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
             let mut further = 1..self.latency.between(1, 100);
-            let (result, takes) = (job.run_while(|| further.next().is_some()), self.latency.below(2000));
+            let result = job.run_while(|| further.next().is_some());
+            let takes = self.latency.below(2000);
             lock(&self.disk).database.settle();
             return Box::pin(async move {
                 sleep(Duration::from_micros(takes)).await;

@@ -50,7 +50,8 @@ impl Turnstile {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = T> + Send>> {
-        let (turnstile, mut task) = (self.clone(), Box::pin(task));
+        let turnstile = self.clone();
+        let mut task = Box::pin(task);
         Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
             let mut state = lock(&turnstile.0);
             if state.is_closed || state.is_blocked {

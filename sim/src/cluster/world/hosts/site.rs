@@ -54,7 +54,8 @@ impl Site {
         lookup: fn(u64) -> IpAddr,
     ) -> Site {
         let network_faults = shape.network(seed.child("weather", 0));
-        let (network_faults, node_faults) = (Arc::new(Mutex::new(network_faults)), Arc::default());
+        let network_faults = Arc::new(Mutex::new(network_faults));
+        let node_faults = Arc::default();
         let wires = NetworkState::new(
             Arc::clone(&network_faults),
             Arc::clone(&node_faults),
@@ -63,7 +64,9 @@ impl Site {
         );
         lock(&wires.names).are_slow = shape.slow_names;
         lock(&wires.names).are_stale = shape.stale_names;
-        let (checkers, marks, counts) = (Arc::new(Mutex::new(checkers)), Arc::default(), Arc::default());
+        let checkers = Arc::new(Mutex::new(checkers));
+        let marks = Arc::default();
+        let counts = Arc::default();
         Site { seed, shape, wires, network_faults, node_faults, checkers, marks, trace, counts }
     }
 
@@ -141,7 +144,9 @@ impl Site {
         hardware: &Hardware,
         seed: Seed,
     ) -> impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + use<> {
-        let (wires, turnstile, opened) = (self.wires.clone(), hardware.turnstile.clone(), AtomicU64::new(0));
+        let wires = self.wires.clone();
+        let turnstile = hardware.turnstile.clone();
+        let opened = AtomicU64::new(0);
         move |bind| {
             let seed = seed.child("client", opened.fetch_add(1, Ordering::Relaxed));
             wires.environment(Host(host), bind.port(), seed, turnstile.clone())

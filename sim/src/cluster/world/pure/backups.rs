@@ -31,7 +31,8 @@ impl<A: Application> World<A> {
     }
 
     fn restore_elsewhere(&self, file: &[u8], report: &Report) -> Result<Restored, Box<dyn Error>> {
-        let (owner, folder) = (&report.contents.owner, SimFolder::default());
+        let owner = &report.contents.owner;
+        let folder = SimFolder::default();
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
         let mut disk = DatabaseDisk::default();
         let mut machine = Recorded::new(disk.open(&self.app, self.app.releases())?, false);
@@ -45,7 +46,8 @@ impl<A: Application> World<A> {
         } else {
             SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, drop)?
         };
-        let (durable, mut logs) = (storage.recover()?, Logs::default());
+        let durable = storage.recover()?;
+        let mut logs = Logs::default();
         for (partition, log) in durable.logs.iter() {
             logs.change(partition, &What::Restart(log.start()));
         }

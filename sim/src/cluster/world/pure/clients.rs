@@ -31,10 +31,9 @@ impl<A: Application> World<A> {
             nodes.set_own(Names::default().own(own).name());
         }
         let machine = ClientMachine::new(nodes, self.seed.child("client", number));
-        let (worker, wakes_at) = (
-            Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime()),
-            number * MILLISECOND,
-        );
+        let worker =
+            Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime());
+        let wakes_at = number * MILLISECOND;
         let attempts = Attempts::new(own.map(|own| Names::default().own(own).name()));
         self.clients.push(Client {
             number,
@@ -69,7 +68,8 @@ impl<A: Application> World<A> {
 
     /// Handles the timers of a client.
     pub(super) fn client_wakes(&mut self, number: u64) {
-        let (now, client) = (self.instant(), &mut self.clients[place(number)]);
+        let now = self.instant();
+        let client = &mut self.clients[place(number)];
         if client.paused_until > self.now {
             return self.queue.push(client.paused_until, Event::ClientWakes { client: number });
         }
@@ -82,7 +82,8 @@ impl<A: Application> World<A> {
 
     /// Handles the outcome of an attempt.
     pub(super) fn answer_arrives(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
-        let (now, Attempt { client, request: id, number, .. }) = (self.instant(), attempt);
+        let now = self.instant();
+        let Attempt { client, request: id, number, .. } = attempt;
         if let Some(paused) = self.clients.get(place(client)).filter(|client| client.paused_until > self.now)
         {
             return self.queue.push(paused.paused_until, Event::Answer { attempt, outcome });
@@ -111,7 +112,8 @@ impl<A: Application> World<A> {
                     if attempt > 1 && matches!(request, Request::Propose(Proposal::Once { .. })) {
                         reachable!(self.marks, SentAgain);
                     }
-                    let (now, node) = (self.instant(), Address::of(&to).node);
+                    let now = self.instant();
+                    let node = Address::of(&to).node;
                     let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
                     let attempt = Attempt::new(client.number, (id, attempt), node);
@@ -122,7 +124,8 @@ impl<A: Application> World<A> {
                     self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE);
                 }
                 ClientOutput::Done { id, result } => {
-                    let (now, client) = (self.instant(), &mut self.clients[place]);
+                    let now = self.instant();
+                    let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.done(now, &result, &client.machine));
                     if let Some((attempt, request)) = client.last_command.take().filter(|_| result.is_ok()) {
                         self.duplicate_later(attempt, request);
@@ -143,8 +146,8 @@ impl<A: Application> World<A> {
 
     /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
     fn duplicate_later(&mut self, attempt: Attempt, request: Request) {
-        let (shape, stream) =
-            (&self.scenario.shape, self.choices.stream(Draw::Pause, client_key(attempt.client)));
+        let shape = &self.scenario.shape;
+        let stream = self.choices.stream(Draw::Pause, client_key(attempt.client));
         if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
             let node = if stream.chance(1, 2) { attempt.node } else { stream.between(1, shape.nodes + 1) };
             let attempt = Attempt { request: 0, node, ..attempt };
@@ -157,11 +160,10 @@ impl<A: Application> World<A> {
 
     /// Lets a worker take its next steps. Returns when it wants to be woken.
     fn take_steps(&mut self, place: usize) -> u64 {
-        let (now, shape) = (self.now, &self.scenario.shape);
-        let (has_faults, is_over) = (
-            now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful),
-            now >= shape.work_until * MILLISECOND,
-        );
+        let now = self.now;
+        let shape = &self.scenario.shape;
+        let has_faults = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
+        let is_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[place];
         if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
             let pause = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);

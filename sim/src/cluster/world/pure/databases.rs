@@ -133,7 +133,8 @@ impl<A: Application> World<A> {
 
     /// Returns the database of a cluster with the same application and other commands.
     fn foreign_database(&mut self, window: &Window) -> DatabaseImage {
-        let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
+        let mut disk = DatabaseDisk::default();
+        let mut memory = A::Memory::default();
         let Ok(mut machine) = disk.open(&self.app, 1) else { return DatabaseImage::default() };
         let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
         let stride = *pick(choices, &[1, 1000]);

@@ -24,13 +24,15 @@ const SCRUB_RATE: u64 = 128 * 1024 * 1024;
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
     pub(super) fn decay(&mut self, fault: usize) {
-        let (id, ends) = (self.scenario.faults[fault].id, self.scenario.faults[fault].ends);
+        let id = self.scenario.faults[fault].id;
+        let ends = self.scenario.faults[fault].ends;
         if self.now >= ends * MILLISECOND {
             return;
         }
         let random = self.choices.stream(Draw::Fault, id);
         self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
-        let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
+        let node = random.between(1, self.scenario.shape.nodes + 1);
+        let pick = random.draw();
         let restarts = random.chance(1, 4);
         if pick % 16 == 1 {
             return self.damage_snapshot(node, id);

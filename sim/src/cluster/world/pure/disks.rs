@@ -109,7 +109,8 @@ impl<A: Application> World<A> {
         }
         let done = self.delay_write(node, self.now + micros * MICROSECOND);
         let host = &mut self.hosts[place];
-        let (id, process) = (batch.id, host.started);
+        let id = batch.id;
+        let process = host.started;
         // A power loss that waits for this write is to hit in the middle of it.
         let is_late = is_late && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
@@ -250,12 +251,14 @@ impl<A: Application> World<A> {
 
     /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.
     pub(super) fn measure_logs(&mut self) {
-        let (shape, snapshot_bytes) = (&self.scenario.shape, self.scenario.shape.snapshot_bytes);
+        let shape = &self.scenario.shape;
+        let snapshot_bytes = self.scenario.shape.snapshot_bytes;
         if shape.store != Store::Segments || snapshot_bytes == 0 {
             return;
         }
         for host in 1..=shape.nodes {
-            let (id, state) = (self.roster.id(host), &mut self.hosts[super::place(host)]);
+            let id = self.roster.id(host);
+            let state = &mut self.hosts[super::place(host)];
             if state.node().is_none() || state.disk.is_busy() {
                 continue;
             }

@@ -127,7 +127,8 @@ impl<A: Application> World<A> {
     fn lie(&mut self, forger: u64, victim: u64, choices: &mut Stream) -> Option<Message> {
         let nodes = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
-        let (standing, indexes) = (process.standing()?, process.indexes()?);
+        let standing = process.standing()?;
+        let indexes = process.indexes()?;
         let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
         let [from, id, third] = [forger, victim, third].map(|host| node_id(self.roster.id(host)));
         let (from, message) = invent(from, &Victim { id, standing, indexes, third }, choices);
@@ -139,7 +140,8 @@ impl<A: Application> World<A> {
 
 /// Builds a random forged message. Returns it with the node ID that it claims to come from.
 fn invent(forger: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Message) {
-    let (to, term) = (victim.id, victim.standing.term);
+    let to = victim.id;
+    let term = victim.standing.term;
     let later = Term::new(term.value() + 1);
     let say = |term: Term, body: Body| Message { to, term, body };
     let granted = Verdict { granted: true, commit: Position::default() };
@@ -174,7 +176,8 @@ fn invent(forger: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Mes
             say(term, Body::VoteResponse(granted))
         }
         16 => {
-            let (commit, context) = (LogIndex::default(), bytes::Bytes::from_static(b"a read"));
+            let commit = LogIndex::default();
+            let context = bytes::Bytes::from_static(b"a read");
             say(later, Body::Heartbeat { commit, context })
         }
         _ => {

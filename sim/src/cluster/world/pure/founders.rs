@@ -20,7 +20,8 @@ impl<A: Application> World<A> {
         if !self.scenario.shape.has_founding_record {
             return;
         }
-        let (batch, disk) = (Durable::founding_record(node_id(1)), &mut self.host(1).disk);
+        let batch = Durable::founding_record(node_id(1));
+        let disk = &mut self.host(1).disk;
         let written = disk.open(&owner(1)).and_then(|_| disk.write(&batch)).and_then(|()| disk.finish());
         self.end_process(1, Cut::Killed);
         if let Err(error) = written {

@@ -123,7 +123,8 @@ impl<A: Application> World<A> {
         if self.blocks_gossip(from, to) {
             return Vec::new();
         }
-        let (from, to) = (Host(from), Host(to));
+        let from = Host(from);
+        let to = Host(to);
         let fate = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate });
         match fate {

@@ -38,7 +38,8 @@ impl<A: Application> World<A> {
     ///
     /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
     pub(super) fn judge_step(&mut self, node: u64, outputs: u64) {
-        let (id, host) = (self.roster.id(node), &self.hosts[place(node)]);
+        let id = self.roster.id(node);
+        let host = &self.hosts[place(node)];
         let Some(process) = &host.process else { return };
         self.checkers.stepped(id, process.standing(), process.indexes());
         if let Some(machine) = process.node() {
@@ -62,7 +63,8 @@ impl<A: Application> World<A> {
     ///
     /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
     pub(super) fn judge(&mut self, node: u64, outputs: u64) {
-        let (id, is_crowded) = (self.roster.id(node), self.scenario.shape.is_crowded());
+        let id = self.roster.id(node);
+        let is_crowded = self.scenario.shape.is_crowded();
         let host = &mut self.hosts[place(node)];
         let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
         let is_new_second = self.now / SECOND != host.judged_at / SECOND;

@@ -54,8 +54,11 @@ impl<A: Application> World<A> {
             return self.start_released(node, number, &release);
         }
         let Some(durable) = self.open_disk(node) else { return };
-        let (at, now, installed) = (self.now / MILLISECOND, self.now, self.original(node));
-        let (features, release) = (self.roster.features(installed, at), self.roster.release(installed, at));
+        let at = self.now / MILLISECOND;
+        let now = self.now;
+        let installed = self.original(node);
+        let features = self.roster.features(installed, at);
+        let release = self.roster.release(installed, at);
         self.checkers.understands(self.roster.id(node), features);
         let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
         let config = self.roster.config(installed, features, self.names, gossips_at);
@@ -132,9 +135,11 @@ impl<A: Application> World<A> {
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
     fn open_disk(&mut self, node: u64) -> Option<Durable> {
-        let (id, owner) = (self.roster.id(node), owner(self.identity(node)));
+        let id = self.roster.id(node);
+        let owner = owner(self.identity(node));
         let disk = &mut self.host(node).disk;
-        let (disk_faults, opened) = (disk.disk_faults(), disk.open(&owner));
+        let disk_faults = disk.disk_faults();
+        let opened = disk.open(&owner);
         self.note_misdirection(node, disk_faults);
         let durable =
             opened.map_err(|error| self.disk_refuses(node, disk_faults, &error.to_string())).ok()?;
@@ -158,7 +163,8 @@ impl<A: Application> World<A> {
 
     /// Connects a process that has started, and carries out its first outputs. Only an earlier release needs its `peers`.
     pub(super) fn has_started(&mut self, node: u64, peers: Vec<Address>) {
-        let (now, number) = (self.now, self.host(node).started);
+        let now = self.now;
+        let number = self.host(node).started;
         self.marks.started(node);
         self.restarts += u64::from(number > 1);
         self.trace.record(now, &Record::Start { node, process: number, refused: None });

@@ -206,7 +206,9 @@ impl Link {
 
     /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
     pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, LinkMessage)>, Option<u64>) {
-        let (mut done, mut at, end) = (Vec::new(), now, now + WINDOW);
+        let mut done = Vec::new();
+        let mut at = now;
+        let end = now + WINDOW;
         self.prefers_snapshot = !self.prefers_snapshot;
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
         lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);

@@ -120,7 +120,8 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.hosts[super::place(node)].process else { return };
         let backlog = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
-        let (mut takes, mut count) = (stream.between(20, 300) * MICROSECOND, u64::MAX);
+        let mut takes = stream.between(20, 300) * MICROSECOND;
+        let mut count = u64::MAX;
         if let Some((id, command, query, ends)) = slow {
             self.effects.count(id, FaultKind::SlowMachine);
             count = backlog.clamp(1, (SLICE / command.max(1)).max(1));

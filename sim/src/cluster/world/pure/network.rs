@@ -164,7 +164,8 @@ impl<A: Application> World<A> {
             .iter()
             .any(|window| matches!(window.fault, Fault::MtuBlackHole { .. }));
         let length = if weighs { length() } else { 0 };
-        let (from, to) = (Host(from), Host(to));
+        let from = Host(from);
+        let to = Host(to);
         let fate = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate });
         fate
@@ -177,7 +178,8 @@ impl<A: Application> World<A> {
             return;
         }
         let needed = level_of(&message);
-        let (input, understood) = (Input::Message { from: node_id(sender), message }, self.host(to).features);
+        let input = Input::Message { from: node_id(sender), message };
+        let understood = self.host(to).features;
         if needed > understood {
             // The receiver drops a message that its version cannot decode.
             if self.host(to).process.is_some() {
@@ -201,7 +203,8 @@ impl<A: Application> World<A> {
         if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
             return;
         }
-        let (found, now) = (self.host_at(node, address.node), self.now);
+        let found = self.host_at(node, address.node);
+        let now = self.now;
         let peer = found.unwrap_or(address.node);
         let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
         let both_ways = self.cross((node, peer), now, || 0).and_then(|_| self.cross((peer, node), now, || 0));

@@ -45,7 +45,8 @@ impl<A: Application> World<A> {
     }
 
     fn pass(&mut self, node: u64, arrival: Arrival) {
-        let (at, host) = (self.now, &mut self.hosts[place(node)]);
+        let at = self.now;
+        let host = &mut self.hosts[place(node)];
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = arrival.observed() {
@@ -63,7 +64,8 @@ impl<A: Application> World<A> {
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
     fn fire_due(&mut self, node: u64) {
-        let (at, host) = (self.now, &mut self.hosts[place(node)]);
+        let at = self.now;
+        let host = &mut self.hosts[place(node)];
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
         if process.deadline().is_none_or(|deadline| deadline > now) {

@@ -73,7 +73,8 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Recovery { node } if self.asked.contains(&place) => {
                 self.end_process(*node, Cut::Killed);
-                let (wall, release) = (wall_at(self.now), self.installed_release(*node));
+                let wall = wall_at(self.now);
+                let release = self.installed_release(*node);
                 if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
@@ -86,7 +87,8 @@ impl<A: Application> World<A> {
                 let Some(copy) = self.backups.remove(&place) else { return };
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
-                let (wall, binary) = (wall_at(self.now), (&self.app, self.installed_release(*node)));
+                let wall = wall_at(self.now);
+                let binary = (&self.app, self.installed_release(*node));
                 let held =
                     self.hosts[super::place(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
                 self.continue_alone(*node, window, held);
@@ -173,8 +175,8 @@ impl<A: Application> World<A> {
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
-        let (binary, disk) =
-            ((&self.app, self.installed_release(node)), &mut self.hosts[super::place(node)].disk);
+        let binary = (&self.app, self.installed_release(node));
+        let disk = &mut self.hosts[super::place(node)].disk;
         let read = held.and_then(|held| {
             Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
         });
@@ -232,7 +234,8 @@ impl<A: Application> World<A> {
     fn clone_machine(&mut self, node: u64) {
         self.end_process(node, Cut::Killed);
         let copy = self.roster.spare();
-        let (image, started) = (self.host(node).disk.image(), self.host(node).started);
+        let image = self.host(node).disk.image();
+        let started = self.host(node).started;
         let database = self.host(node).disk.database.image();
         let host = self.host(copy);
         host.disk.replace(image);

@@ -52,7 +52,8 @@ impl<A: Application> World<A> {
 
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
     pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
-        let (now, is_graceful) = (self.now, self.scenario.shape.trial == Some(Trial::Graceful));
+        let now = self.now;
+        let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
         let Some(process) =
             self.hosts[super::place(node)].process.as_ref().filter(|process| process.leaves_by.is_some())
         else {

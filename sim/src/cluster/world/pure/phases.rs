@@ -17,7 +17,8 @@ impl<A: Application> World<A> {
     pub(super) fn end_phase(&mut self) {
         self.watch_awaited_state();
         self.help_to_form();
-        let (now, shape) = (self.now / MILLISECOND, &mut self.scenario.shape);
+        let now = self.now / MILLISECOND;
+        let shape = &mut self.scenario.shape;
         if now >= shape.work_until {
             return;
         }
@@ -47,7 +48,8 @@ impl<A: Application> World<A> {
     /// Ends the run when every client has its answer and every node that is not lost has caught up.
     pub(super) fn check(&mut self) {
         self.watch_awaited_state();
-        let (now, shape) = (self.now / MILLISECOND, &self.scenario.shape);
+        let now = self.now / MILLISECOND;
+        let shape = &self.scenario.shape;
         if now < shape.work_until {
             return self.queue.push(shape.work_until * MILLISECOND, Event::Check);
         }

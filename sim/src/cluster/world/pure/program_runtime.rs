@@ -90,7 +90,8 @@ impl WorkloadEnvironment for Outbox {
         let count = to_u64(mail.ids.len());
         let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
         let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
-        let (credentials, role) = (credentials(holder, 0), holder.principal.role());
+        let credentials = credentials(holder, 0);
+        let role = holder.principal.role();
         let sender = holder.principal.name().map_or(role.into(), |_| credentials.sender());
         let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
         Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)

@@ -43,7 +43,8 @@ impl<A: Application> World<A> {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
         let origin = runtime.block_on(async { Instant::now() });
-        let (task, (waiting, arrived, tickets)) = (runtime.spawn(programs.run()), Default::default());
+        let task = runtime.spawn(programs.run());
+        let (waiting, arrived, tickets) = Default::default();
         self.programs = Some(Running { runtime, origin, task, outbox, waiting, arrived, tickets, due: 1 });
         self.queue.push(MILLISECOND, Event::Programs);
     }

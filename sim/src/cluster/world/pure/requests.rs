@@ -27,7 +27,8 @@ const STALL_IN: u64 = 16;
 impl<A: Application> World<A> {
     /// Sends a request. The client gives up at `connected_by` if it has no connection by then.
     pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connected_by: u64) {
-        let (now, node) = (self.now, attempt.node);
+        let now = self.now;
+        let node = attempt.node;
         self.trace
             .draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.request_id(), &request));
         if attempt.is_local {
@@ -120,7 +121,8 @@ impl<A: Application> World<A> {
             let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
             return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
         };
-        let (id, from) = (process.admit(attempt), attempt.sender.principal.role());
+        let id = process.admit(attempt);
+        let from = attempt.sender.principal.role();
         let key = self.roster.id(node);
         process.claims.note(id, &request, |partition| self.checkers.leader_epoch(key, partition));
         let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;

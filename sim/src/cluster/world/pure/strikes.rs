@@ -83,7 +83,8 @@ impl<A: Application> World<A> {
     }
 
     fn cut_power_soon(&mut self, node: u64) {
-        let (at, process) = (self.now + self.pause(node, 0, 3), self.host(node).started);
+        let at = self.now + self.pause(node, 0, 3);
+        let process = self.host(node).started;
         self.queue.push(at, Event::Outage { node, process });
     }
 }

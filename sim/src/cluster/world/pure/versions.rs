@@ -39,7 +39,8 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         host.clock.restart(now);
         host.features = release.feature_level;
-        let (local, files) = (host.clock.local(now), host.disk.files());
+        let local = host.clock.local(now);
+        let files = host.disk.files();
         // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
         host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.

@@ -57,7 +57,8 @@ impl<M> Worker<M> {
         let Some(PendingCall { call, is_opening, until, .. }) = &mut self.under_way else {
             unreachable!("a command is under way")
         };
-        let (command, until) = (self.ticket.wrap(call.bytes()), *until);
+        let command = self.ticket.wrap(call.bytes());
+        let until = *until;
         let session = self.session.filter(|_| has_session);
         *is_opening = (session.is_none() || renews) && self.ticket.client.is_multiple_of(2);
         let id = self.request();
@@ -77,7 +78,8 @@ impl<M> Worker<M> {
 impl<A: Application> World<A> {
     /// Lets a program send its next call, or cancel the present one. Returns when it wants to be woken.
     pub(super) fn work(&mut self, place: usize, has_faults: bool, is_over: bool) -> u64 {
-        let (now, at) = (self.now, self.instant());
+        let now = self.now;
+        let at = self.instant();
         let client = &mut self.clients[place];
         let worker = &mut client.worker;
         if let Some(under_way) = &worker.under_way {

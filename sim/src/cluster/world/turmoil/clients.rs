@@ -71,7 +71,9 @@ pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
 }
 
 fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
-    let (wires, renewals, enrolled) = (shared.site.wires.clone(), shared.renewals, shared.enrolled.clone());
+    let wires = shared.site.wires.clone();
+    let renewals = shared.renewals;
+    let enrolled = shared.enrolled.clone();
     Arc::new(ClientHost { wires, renewals, addresses, enrolled })
 }
 
@@ -93,8 +95,10 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
             Duration::from_millis(shape.calm_patience()),
             seed.child("patient", 0),
         );
-        let (app, history, trace, actor) =
-            (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&host, seed));
+        let app = app.clone();
+        let history = Arc::clone(&history);
+        let trace = Arc::clone(&trace);
+        let actor = stage.actor(&host, seed);
         tasks.spawn(Worker { number, app, hasty, patient, history, trace, actor }.run(seed));
     }
     if shape.has_noisy_neighbor {

@@ -86,7 +86,8 @@ pub(super) async fn run_node(
 
 /// Returns the configuration with which a node starts at this time.
 fn config_of(shared: &Shared, host: u64) -> Config {
-    let (roster, names) = (lock(&shared.roster), *lock(&shared.site.wires.names));
+    let roster = lock(&shared.roster);
+    let names = *lock(&shared.site.wires.names);
     let features = roster.features(host, sim_millis());
     lock(&shared.site.checkers).understands(roster.id(host), features);
     let mut config =
@@ -107,7 +108,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let durable =
         shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
     lock(&shared.site.counts).1 += u64::from(started > 1);
-    let (seed, config) = (shared.site.seed.child("node", host * 10_000 + started), config_of(&shared, host));
+    let seed = shared.site.seed.child("node", host * 10_000 + started);
+    let config = config_of(&shared, host);
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.draw_runtime(&hardware.turnstile);
@@ -123,8 +125,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Witness::new(id, shared.clone()));
-    let (sockets, operator) =
-        (shared.site.client_sockets(host, &hardware, seed), shared.renewals.credentials(Caller::Operator));
+    let sockets = shared.site.client_sockets(host, &hardware, seed);
+    let operator = shared.renewals.credentials(Caller::Operator);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
     let node = RaftNode::start_simulated(
@@ -143,7 +145,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
         // A node that has halted already says so below.
         node.set_priority(priority).await.ok();
     }
-    let (watched, stop) = (node.watched(), Arc::new(Notify::new()));
+    let watched = node.watched();
+    let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
     let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
     let embedder = (shared.site.shape.has_embedder && shared.app.coordinates())
@@ -198,7 +201,8 @@ fn open_machine(
 ) -> Result<Recorded<<DefaultApp as Application>::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let opened = database.open(&shared.app, release);
-    let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.site.checkers));
+    let node = lock(&shared.roster).id(host);
+    let mut checkers = lock(&shared.site.checkers);
     if opened.is_err() && database.image().is_empty() {
         checkers.database_changed(node);
     }
@@ -232,7 +236,9 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
-    let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.site.checkers), error.to_string());
+    let roster = lock(&shared.roster);
+    let mut checkers = lock(&shared.site.checkers);
+    let text = error.to_string();
     match error {
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
             StartError::Removed => return Exit::Removed,

@@ -142,7 +142,8 @@ impl Run {
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
         let read = held.and_then(|held| {
-            let (binary, mut disk) = (self.binary(node), lock(&self.hardware(node).disk));
+            let binary = self.binary(node);
+            let mut disk = lock(&self.hardware(node).disk);
             Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
         });
         match read {

@@ -35,7 +35,8 @@ impl Run {
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
     pub(super) fn change_versions(&mut self, sim: &mut Sim<'_>) {
-        let (now, faults) = (self.now, &self.scenario.faults);
+        let now = self.now;
+        let faults = &self.scenario.faults;
         let is_paused = |node| {
             faults.iter().any(|window| {
                 window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now)

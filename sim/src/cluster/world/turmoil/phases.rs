@@ -35,7 +35,8 @@ impl Run {
         if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(INTERVAL) {
             return has_failed;
         }
-        let (present, is_idle) = (self.present(), !sim.is_host_running("clients"));
+        let present = self.present();
+        let is_idle = !sim.is_host_running("clients");
         self.phases.can_end(
             &self.scenario.shape,
             self.now,

@@ -47,7 +47,8 @@ impl Renewals {
 
     /// Returns the credentials that a node or client gets now.
     pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
-        let (holder, now) = (holder.into(), sim_millis());
+        let holder = holder.into();
+        let now = sim_millis();
         let of = |issuer| match self.expiry(holder, now) {
             None => credentials(holder, issuer),
             Some(expiry) => {

@@ -92,7 +92,8 @@ pub(super) struct Run {
 impl Run {
     fn prepare(scenario: &Scenario, options: Options) -> Run {
         let app = DefaultApp::new(&scenario.shape);
-        let (seed, shape) = (scenario.root(), scenario.shape.clone());
+        let seed = scenario.root();
+        let shape = scenario.shape.clone();
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
         let renewals = Renewals::of(&shape);
@@ -108,7 +109,8 @@ impl Run {
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
         let is_on_disk = is_on_disk(&app);
-        let (stage, trace) = (WorldHandle::new(&shape, &scenario.faults), Arc::new(Mutex::new(trace)));
+        let stage = WorldHandle::new(&shape, &scenario.faults);
+        let trace = Arc::new(Mutex::new(trace));
         let shape = Shape { offloads: shape.offloads || is_on_disk, ..shape };
         let shared = Shared {
             site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
@@ -164,7 +166,8 @@ impl Run {
         // Even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
         for (number, host) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hosts) {
-            let (shared, host) = (self.shared.clone(), host.clone());
+            let shared = self.shared.clone();
+            let host = host.clone();
             sim.host(host_name(number), move || run_node(shared.clone(), number, host.clone()));
             self.shared.site.wires.place(sim.lookup(host_name(number)), Host(number));
         }
@@ -173,7 +176,8 @@ impl Run {
     }
 
     fn finish(&mut self) {
-        let (present, history) = (self.present(), lock(&self.shared.history));
+        let present = self.present();
+        let history = lock(&self.shared.history);
         let mut checkers = lock(&self.shared.site.checkers);
         if checkers.has_failed() {
             return;
@@ -366,7 +370,8 @@ impl Run {
     }
 
     fn report(&self, report: &mut Report) {
-        let (checkers, trace) = (lock(&self.shared.site.checkers), lock(&self.shared.site.trace));
+        let checkers = lock(&self.shared.site.checkers);
+        let trace = lock(&self.shared.site.trace);
         let (elections, restarts) = *lock(&self.shared.site.counts);
         *report = Report {
             effects: lock(&lock(&self.shared.site.node_faults).effects).clone(),

@@ -35,7 +35,8 @@ impl Worker {
         let mut choices = seed.stream("workload", self.number);
         let mut memory = Default::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
-        let (mut session, mut was_calm) = (None, false);
+        let mut session = None;
+        let mut was_calm = false;
         let lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_over() {
             let is_calm = self.actor.phase() > Phase::Faults;

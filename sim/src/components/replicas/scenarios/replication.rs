@@ -32,7 +32,8 @@ fn admit_3(stage: &mut Stage) -> Vec<super::stage::Packet> {
 pub(super) fn expansion_in_flight(stage: &mut Stage) {
     put_out_3(stage);
     let proposal = admit_3(stage);
-    let (before, written) = (stage.committed(1), stage.write(1));
+    let before = stage.committed(1);
+    let written = stage.write(1);
     stage.flow_without(&[3]);
     assert_eq!(
         (stage.outcome(written), stage.committed(1)),
@@ -97,7 +98,8 @@ pub(super) fn leader_cut_off(stage: &mut Stage) {
     stage.deafen(1);
     stage.fence(1);
     stage.flow();
-    let (vain, written) = (stage.write(1), stage.write(2));
+    let vain = stage.write(1);
+    let written = stage.write(2);
     stage.pass(LAG * 3);
     assert_eq!((stage.outcome(vain), stage.outcome(written)), (WriteOutcome::Open, WriteOutcome::Written));
     assert_eq!((stage.leader(), stage.in_sync()), (Some(2), vec![2, 3]));

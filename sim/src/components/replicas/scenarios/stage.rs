@@ -120,13 +120,15 @@ impl Stage {
     }
 
     pub(super) fn move_to(&mut self, nodes: &[u64]) {
-        let (partition, epoch) = (self.world.partition, self.record().epoch);
+        let partition = self.world.partition;
+        let epoch = self.record().epoch;
         let target = nodes.iter().map(|node| node_id(*node)).collect();
         assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
     }
 
     pub(super) fn take_back_move(&mut self) {
-        let (partition, epoch) = (self.world.partition, self.record().epoch);
+        let partition = self.world.partition;
+        let epoch = self.record().epoch;
         assert!(self.commit_metadata(Command::CancelReassignment { partition, epoch }), "it is taken back");
     }
 
@@ -136,7 +138,8 @@ impl Stage {
 
     pub(super) fn shut_down(&mut self, node: u64) {
         let record = self.world.metadata.node(node_id(node)).expect("it is registered");
-        let (epoch, seen) = (record.epoch, record.changed);
+        let epoch = record.epoch;
+        let seen = record.changed;
         assert!(
             self.commit_metadata(Command::BeginShutdown { node: node_id(node), epoch, seen }),
             "it may stop"

@@ -76,7 +76,8 @@ impl Driver {
             let id = peers.any();
             claims.push((*pick(&mut peers.draws, &STATES), peers.record(&self.swim, id)));
         }
-        let (source, kind) = (peers.record(&self.swim, from), *pick(&mut peers.draws, &KINDS));
+        let source = peers.record(&self.swim, from);
+        let kind = *pick(&mut peers.draws, &KINDS);
         let mut bytes = peers.datagram(&source, kind, &claims);
         let damage = peers.draws.below(40);
         match damage {
@@ -91,7 +92,8 @@ impl Driver {
         }
         let is_valid = damage > 4 || (damage == 4 && kind == Kind::VersionMismatch);
         let is_due = is_valid && from != self.config.id && !self.is_silent();
-        let (before, hash) = (self.swim.stats().clone(), self.swim.membership_hash());
+        let before = self.swim.stats().clone();
+        let hash = self.swim.membership_hash();
         self.receive(from, bytes);
         let is_accepted = self.swim.stats().received != before.received;
         let is_flood = self.swim.stats().flooding > before.flooding;
@@ -100,10 +102,12 @@ impl Driver {
     }
 
     fn request(&mut self) {
-        let (from, question) = (self.peers.any(), self.peers.question(&self.swim));
+        let from = self.peers.any();
+        let question = self.peers.question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
         let is_inert = is_forged || matches!(&question, Question::Join(card) if card.record.id != from);
-        let (flooding, hash) = (self.swim.stats().flooding, self.swim.membership_hash());
+        let flooding = self.swim.stats().flooding;
+        let hash = self.swim.membership_hash();
         let Some(answer) = self.handle(Input::Asked { call: CallId(0), from, question }) else { return };
         let is_flood = self.swim.stats().flooding > flooding;
         assert_eq!(answer == Answer::Refused, is_forged || is_flood, "{from} gets {answer:?}");
@@ -140,8 +144,8 @@ impl Driver {
         self.check();
         match self.peers.draws.below(40) {
             0 | 1 => {
-                let (bytes, before) =
-                    (self.peers.datagram(&source, Kind::Gossip, &[]), self.swim.stats().flooding);
+                let bytes = self.peers.datagram(&source, Kind::Gossip, &[]);
+                let before = self.swim.stats().flooding;
                 for _ in 0..4001 {
                     self.receive(source.id, bytes.clone());
                 }
@@ -178,7 +182,8 @@ impl Driver {
         let claims: Vec<_> = (1..count).map(|slot| (state, first_record(id_of(slot)))).collect();
         let source = first_record(self.peers.other());
         for claims in claims.chunks(130) {
-            let (bytes, before) = (self.peers.datagram(&source, Kind::Gossip, claims), self.swim.size());
+            let bytes = self.peers.datagram(&source, Kind::Gossip, claims);
+            let before = self.swim.size();
             self.receive(source.id, bytes);
             assert!(self.swim.size() <= before + 128, "too many claims of one datagram are applied");
         }

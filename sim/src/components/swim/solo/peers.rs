@@ -44,7 +44,8 @@ pub(super) fn first_record(id: NodeId) -> Record {
     if id.value().is_multiple_of(2) {
         address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
     }
-    let (epoch, zone) = (Epoch::new(u64::from(WALL) << 32), u16::from(id.value() < 8));
+    let epoch = Epoch::new(u64::from(WALL) << 32);
+    let zone = u16::from(id.value() < 8);
     Record { id, epoch, address, boot: 1, zone, metadata_version: 0, metadata_hash: 0 }
 }
 

@@ -12,7 +12,8 @@ impl World {
     pub fn swap(&mut self, one: usize, other: usize) {
         self.crash(one);
         self.crash(other);
-        let (first, second) = (self.slots[one].address, self.slots[other].address);
+        let first = self.slots[one].address;
+        let second = self.slots[other].address;
         self.slots[other].address = first;
         self.slots[one].address = second;
         for slot in [one, other] {

@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn the_next_timer_is_the_earliest_however_they_are_set_and_cleared() {
         let mut draws = Seed::new(1).stream("timers", 0);
-        let (mut timers, mut model) = (Timers::default(), BTreeMap::new());
+        let mut timers = Timers::default();
+        let mut model = BTreeMap::new();
         for _ in 0..20_000 {
             let member = to_usize(draws.below(60));
             if draws.chance(1, 4) {

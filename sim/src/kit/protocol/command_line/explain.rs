@@ -36,7 +36,8 @@ pub(super) fn draw<P: Protocol>(
     let events = to_usize(value::<u64>(given, "events"));
     let (report, picture) = picture_of(protocol, scenario, events);
     let picture = lock(&picture);
-    let (all, out) = (picture.events(), value::<PathBuf>(given, "out"));
+    let all = picture.events();
+    let out = value::<PathBuf>(given, "out");
     let drawn = all.min(events.max(1));
     let mut caption = caption(given, scenario, &report, program);
     if drawn < all {
@@ -49,7 +50,8 @@ pub(super) fn draw<P: Protocol>(
 
 fn caption(given: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
     let Scenario { seed, nodes, faults, .. } = scenario;
-    let (count, effective) = (faults.len(), report.effects.effective());
+    let count = faults.len();
+    let effective = report.effects.effective();
     let Report { simulated, requests, replies, violation, .. } = report;
     let command = match path(given, "file") {
         Some(file) => format!("{program} replay {}", file.display()),

@@ -140,7 +140,8 @@ fn describe(Window { id, begins, ends, fault }: &Window) -> String {
 }
 
 fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> Result<bool, String> {
-    let (from, count): (u64, u64) = (value(given, "from"), value(given, "seeds"));
+    let from: u64 = value(given, "from");
+    let count: u64 = value(given, "seeds");
     let range = from..from.checked_add(count).ok_or("the last seed must fit into 64 bits; lower --from")?;
     let seeds = Seeds { range, shard: value(given, "shard"), jobs: value(given, "jobs") };
     #[cfg(feature = "cli")]

@@ -308,7 +308,8 @@ impl Reader {
         if matches!((self.from, end), (Some(Start::At(StartAt::Offset(from))), Some(end)) if end < from) {
             self.consumer.seek(StartAt::Latest);
         }
-        let (mut wait, mut empty) = (Duration::ZERO, 0);
+        let mut wait = Duration::ZERO;
+        let mut empty = 0;
         while self.follows || empty < EMPTY_ANSWERS_MAX {
             let (consumed, reservation) = match self.consumer.next_in(&memory, wait).await {
                 Ok(read) => read,

@@ -60,7 +60,8 @@ impl Printer {
 
     /// Begins to print records. There must be at least one.
     pub fn begin(&mut self, partition: u32, mut records: Vec<Consumed>) {
-        let (first, (done, result)) = (records[0].offset, oneshot::channel());
+        let first = records[0].offset;
+        let (done, result) = oneshot::channel();
         records.truncate(to_usize(self.left));
         self.shared.written.store(first.value(), Ordering::Release);
         self.shared.stops.store(false, Ordering::Release);
@@ -93,7 +94,8 @@ impl Printer {
 impl Shared {
     /// Returns `false` if the output is closed.
     fn print(&self, partition: u32, records: &[Consumed], form: Form) -> Result<bool, Failure> {
-        let (mut piece, mut end) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut end = 0;
         for record in records {
             let before = piece.len();
             add_line(&mut piece, partition, record, form)?;
@@ -110,7 +112,8 @@ impl Shared {
 
     /// Writes the lines before the offset `end`. Returns `false` if it was stopped before the first byte.
     fn write(&self, lines: &[u8], end: u64) -> io::Result<bool> {
-        let (out, mut rest) = (io::stdout(), lines);
+        let out = io::stdout();
+        let mut rest = lines;
         while !rest.is_empty() {
             let has_room = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&WAIT));
             if rest.len() == lines.len() && self.stops.load(Ordering::Acquire) {

@@ -133,8 +133,10 @@ fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
 }
 
 fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
-    let (earlier, enrollment) = (check_newcomer(cx, newcomer)?, cx.cluster_state.enrollment());
-    let (formers, named) = (formers(cx, newcomer), newcomer.replaces.filter(|named| Some(*named) != earlier));
+    let earlier = check_newcomer(cx, newcomer)?;
+    let enrollment = cx.cluster_state.enrollment();
+    let formers = formers(cx, newcomer);
+    let named = newcomer.replaces.filter(|named| Some(*named) != earlier);
     let has_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
     if let Some(unknown) = named.filter(|named| !has_known(named) && Some(*named) > enrollment.last) {
         return Err(JoinRefusal::NoSuchNode(unknown));
@@ -163,7 +165,8 @@ fn admit_newcomer(
     active: &BTreeSet<NodeId>,
     mut newcomer: JoiningNode,
 ) -> Result<EnrollmentResponse, JoinRefusal> {
-    let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
+    let enrollment = cx.cluster_state.enrollment();
+    let directory = cx.cluster_state.directory();
     let membership = cx.membership().expect("only a leader admits a node");
     let earlier =
         check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
@@ -229,7 +232,8 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;
     }
-    let (now, logged) = (cx.cluster_time().elapsed(), cx.cluster_state.time().elapsed());
+    let now = cx.cluster_time().elapsed();
+    let logged = cx.cluster_state.time().elapsed();
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
     let is_settled = |node: NodeId, former: NodeId| {

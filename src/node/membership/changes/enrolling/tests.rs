@@ -162,7 +162,8 @@ fn pending(cluster: &Cluster<KeyValue>) -> Vec<String> {
 #[test]
 fn admission_is_corrected_until_its_node_has_started() {
     let mut cluster = with_token();
-    let (address, replaces) = ("node7:9093".parse().unwrap(), Some(id(33)));
+    let address = "node7:9093".parse().unwrap();
+    let replaces = Some(id(33));
     let preview = EnrollmentRequest::Preview(JoiningNode { token: token(), key: [1; 32], address, replaces });
     assert_eq!(order(&mut cluster, &preview), EnrollmentResponse::Refused(JoinRefusal::NoSuchNode(id(33))));
     assert_eq!(admit(&mut cluster, 1, 7), Ok(4));
@@ -222,8 +223,9 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
 }
 
 fn create_topic(cluster: &mut Cluster<KeyValue>, name: &str, nodes: &[u64]) {
-    let (name, retention, replicas) =
-        (name.to_owned(), Retention::default(), u16::try_from(nodes.len()).unwrap());
+    let name = name.to_owned();
+    let retention = Retention::default();
+    let replicas = u16::try_from(nodes.len()).unwrap();
     let spec =
         TopicSpec { name, replicas, min_in_sync: replicas.min(2), recovery: Recovery::Manual, retention };
     let topic = Command::CreateTopic { spec, assignments: vec![nodes.iter().copied().map(id).collect()] };
@@ -369,7 +371,8 @@ fn the_leader_checks_the_proof_of_the_token_itself() {
 fn suspended_predecessor_is_removed_without_waiting_and_before_its_successor_is_ready() {
     let mut cluster = with_token();
     let former = id(lose_a_follower(&mut cluster));
-    let (leader, change) = (cluster.leader(), raft::Change::one(Step::Suspend(former)));
+    let leader = cluster.leader();
+    let change = raft::Change::one(Step::Suspend(former));
     cluster.nodes.get_mut(&leader).unwrap().core.cx.handle_raft(raft::Input::Change { id: None, change });
     cluster.execute("commits the suspension");
     cluster.start(4, KeyValue::default()).unwrap();

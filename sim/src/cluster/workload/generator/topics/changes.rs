@@ -182,7 +182,8 @@ async fn configure(
     if let Some(retention) = &mut changes.retention {
         retention.seconds = retention.seconds.or(mark);
     }
-    let (committed, began) = (actor.moment().committed, Instant::now());
+    let committed = actor.moment().committed;
+    let began = Instant::now();
     let changed = actor.call(manager.configure_topic(&name, changes)).await;
     if let Err(PartitionError::Client(error)) = changed {
         return claim_no_effect(caller, error, name, mark);
@@ -255,7 +256,9 @@ async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made 
 }
 
 async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> Made {
-    let (name, count, meanwhile) = (name_of(manager, id)?, actor.pick([1, 1, 1, 2])?, actor.meanwhile());
+    let name = name_of(manager, id)?;
+    let count = actor.pick([1, 1, 1, 2])?;
+    let meanwhile = actor.meanwhile();
     let added = served(actor, manager.add_partitions(&name, count)).await?;
     // A success means that the topic has grown by this count from a size that it had during the call.
     let sizes = Mutex::new(BTreeSet::new());
