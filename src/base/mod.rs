@@ -3,6 +3,7 @@
 pub mod codec;
 pub mod effort;
 pub(crate) mod fair;
+pub(crate) mod features;
 #[cfg(feature = "storage")]
 pub(crate) mod first;
 pub(crate) mod flow;

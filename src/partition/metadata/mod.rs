@@ -51,7 +51,6 @@
 //! data, and relies on the partition leader to report which replicas are in sync.
 
 pub mod command;
-mod feature_level;
 mod nodes;
 mod partition;
 mod partitions;
@@ -67,7 +66,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::command::{Alteration, Command, Election, FenceReason, Outcome, PlanId, PlanPart, Refusal};
-pub use self::feature_level::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 pub use self::nodes::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
 pub use self::plans::{ActivePlan, PLAN_PART};
@@ -77,6 +75,7 @@ pub use self::survivor::Holding;
 pub use self::topics::Topic;
 pub(crate) use self::topics::{FactorChange, RECONCILED};
 use crate::base::effort;
+pub use crate::base::features::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
