@@ -1,4 +1,7 @@
-//! The feature levels of the releases.
+//! The feature levels, and the behaviors that each one turns on.
+//!
+//! Each behavior has a constant of its own, which is the lowest level that has it. The code for lower levels stays, because old
+//! logs must replay as they were executed. The public constants are released under the modules of their subjects.
 
 /// Feature level of empty metadata, before any command has raised it.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
@@ -90,3 +93,108 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// - A full session table evicts the session that would expire first. Below level 3, it holds only 16,384 sessions.
 /// - A range over all keys includes those under `rivven/`, such as locks.
 pub const FEATURE_LEVEL: u16 = 7;
+
+// Level 2
+
+/// Forwarded proposals may share a message.
+pub(crate) const BATCHED_FORWARDS: u16 = 2;
+
+// Level 3
+
+/// Lowest feature level at which sessions are leases.
+pub const LEASES: u16 = 3;
+/// Lowest feature level at which the key-value store supports transactions.
+pub const TRANSACTIONS: u16 = 3;
+/// All voters keep the promises that a leader's lease relies on.
+pub(crate) const LEASE_READS: u16 = 3;
+/// Any client may raise the cluster to this level. Higher levels need an operator.
+pub(crate) const RAISED_BY_CLIENTS: u16 = 3;
+
+// Level 4
+
+/// Lowest feature level at which clients can end sessions, and a full session table rejects new sessions.
+pub const SESSIONS_END: u16 = 4;
+/// Lowest feature level at which system keys are hidden from other ranges, and each key has a version counter.
+pub const SYSTEM_KEYS: u16 = 4;
+/// All members understand the entries that admit a node with a join token.
+pub(crate) const JOIN_TOKENS: u16 = 4;
+/// The log records the name and the active version of the state machine.
+pub(crate) const MACHINE_VERSIONS: u16 = 4;
+/// Nodes compare their results to detect divergence.
+pub(crate) const DIVERGENCE_CHECKS: u16 = 4;
+/// All nodes understand `Rejection::DiskFull`.
+pub(crate) const DISK_FULL_REJECTION: u16 = 4;
+/// No session is evicted, so a leader may answer a committed renewal before it has applied it.
+pub(crate) const EARLY_RENEWALS: u16 = 4;
+
+// Level 5
+
+/// Lowest feature level at which a state machine has timers, and large states are compared.
+pub const TIMERS: u16 = 5;
+/// Lowest feature level at which the store records the indexes of keys even before its first transaction.
+///
+/// From this level on, a system key also stays attached to its session when it is overwritten.
+pub const INDEXES: u16 = 5;
+/// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
+pub const ACCESS_CONTROL: u16 = 5;
+/// Lowest feature level with exchanges and opaque batches.
+pub const EXCHANGES: u16 = 5;
+/// All nodes hash their states at the same entry, however large they are.
+pub(crate) const AUDITS: u16 = 5;
+/// The leader appends the cluster time for the queries of its followers.
+pub(crate) const SHARED_TIME: u16 = 5;
+/// A system key stays attached to its session when it is overwritten.
+pub(crate) const LASTING_ATTACHMENTS: u16 = 5;
+/// The nesting of a typed command is limited.
+pub(crate) const DEPTH_LIMIT: u16 = 5;
+/// An admission can be corrected and prolonged.
+pub(crate) const ADMISSION_UPDATES: u16 = 5;
+/// The cluster has an ID.
+pub(crate) const CLUSTER_ID: u16 = 5;
+/// A follower accepts several responses to one fetch.
+pub(crate) const PIPELINED_FETCHES: u16 = 5;
+
+// Level 6
+
+/// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
+pub const ACCESS_CHANGES: u16 = 6;
+/// Lowest feature level at which a batch fences the earlier ones of its producer, and exchanges have the requests that follow
+/// `Question::Delete`.
+pub const FENCING: u16 = 6;
+/// A replica remembers the producers of deleted batches.
+pub(crate) const TOMBSTONES: u16 = 6;
+/// The cluster has a lineage.
+pub(crate) const LINEAGE: u16 = 6;
+/// A restricted client has a quota of sessions.
+pub(crate) const SESSION_QUOTAS: u16 = 6;
+/// A session without an owner gets one at its next renewal.
+pub(crate) const SESSION_ADOPTION: u16 = 6;
+/// A scan in a transaction undoes the retained changes of a partly compacted log entry.
+pub(crate) const EXACT_SCANS: u16 = 6;
+/// All nodes understand a request for a state transfer that names a `CopyMethod`.
+pub(crate) const COPY_METHODS: u16 = 6;
+/// A suspended member stays in the directory.
+pub(crate) const SUSPENDED_IN_DIRECTORY: u16 = 6;
+/// The hash of a state names its encoding.
+pub(crate) const HASH_ENCODING: u16 = 6;
+
+// Level 7
+
+/// The hash of a state has a part that ignores order.
+pub(crate) const CONTENT_HASH: u16 = 7;
+/// A client can be granted producing alone.
+pub(crate) const PRODUCE_GRANTS: u16 = 7;
+/// The log records the generations that have run beside the cluster.
+pub(crate) const COPIES_RECORDED: u16 = 7;
+/// An encoded message can name the lineage of its sender.
+pub(crate) const MESSAGE_LINEAGE: u16 = 7;
+/// The replication factor of a topic can change.
+pub(crate) const FACTOR_CHANGES: u16 = 7;
+/// A minority of the replicas of a new partition can be on inactive nodes.
+pub(crate) const INACTIVE_REPLICAS: u16 = 7;
+/// A draining node gets no new replica.
+pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
+/// A node reports the sizes of its disk and its replicas to the controller.
+pub(crate) const DISK_REPORTS: u16 = 7;
+/// A cluster can choose the number of virtual nodes on its ring, which is then final.
+pub(crate) const SIZED_RINGS: u16 = 7;

@@ -74,9 +74,9 @@ impl Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::application::kv::SYSTEM_KEYS;
     use crate::application::kv::{KeyValue, Operation, Transaction};
     use crate::application::state_machine::{Context, StateMachine as _};
+    use crate::base::features::SYSTEM_KEYS;
 
     /// Sets the key at index 2, and follows it while these transactions are executed.
     fn follow(changes: &[&Transaction], is_recovered: bool) -> Result<(), ClientError> {

@@ -100,9 +100,9 @@ impl Namespace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::application::kv::SYSTEM_KEYS;
     use crate::application::kv::{self, KeyValue, Query, Test};
     use crate::application::state_machine::{Context, StateMachine as _};
+    use crate::base::features::SYSTEM_KEYS;
     use crate::base::id::LogIndex;
 
     #[test]

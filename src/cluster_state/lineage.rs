@@ -21,12 +21,6 @@ use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::session::ClusterTime;
 use crate::raft::MEMBERS_MAX;
 
-/// Lowest feature level at which a cluster has a lineage.
-pub(crate) const LINEAGE: u16 = 6;
-/// Lowest feature level at which the log records the generations that have run beside the cluster.
-pub(crate) const COPIES_RECORDED: u16 = 7;
-/// Lowest feature level at which an encoded message can have the lineage of its sender.
-pub(crate) const MESSAGES_STAMPED: u16 = 7;
 /// Maximum number of generations in a [`Coexistence`]. The earliest one makes room for another.
 const GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.

@@ -6,13 +6,7 @@ use core::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::principal::ParseError;
-
-/// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
-pub const ACCESS_CONTROL: u16 = 5;
-/// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
-pub const ACCESS_CHANGES: u16 = 6;
-/// Lowest feature level with grants for producing.
-pub(crate) const PRODUCE_GRANTS: u16 = 7;
+use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL, PRODUCE_GRANTS};
 
 /// Read or write access. Write access includes read access.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

@@ -68,12 +68,12 @@ mod policy;
 pub(crate) mod principal;
 
 pub use self::denial::{Denial, DenialKind};
-pub(crate) use self::grant::PRODUCE_GRANTS;
-pub use self::grant::{ACCESS_CHANGES, ACCESS_CONTROL, Access, Grant, Resource};
+pub use self::grant::{Access, Grant, Resource};
 pub(crate) use self::permissions::quoted;
 pub use self::permissions::{Authorizer, Permissions};
 pub use self::policy::{Change, Policy, PolicyError, Revocation};
 pub use self::principal::{CertificateId, ParseError, Principal, Sender};
+pub use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
 
 #[cfg(test)]
 mod tests;

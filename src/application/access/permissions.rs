@@ -4,8 +4,9 @@ use core::fmt;
 use std::sync::Arc;
 
 use super::denial::Denial;
-use super::grant::{ACCESS_CONTROL, Access, Grant, Resource};
+use super::grant::{Access, Grant, Resource};
 use super::principal::Principal;
+use crate::base::features::ACCESS_CONTROL;
 use crate::base::id::LogIndex;
 
 /// Maximum number of bytes of a key that a denial repeats.

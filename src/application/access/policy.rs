@@ -6,8 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::denial::Denial;
-use super::grant::{ACCESS_CHANGES, ACCESS_CONTROL, Grant};
+use super::grant::Grant;
 use super::principal::{Caller, CertificateId, Principal, Sender};
+use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
 use crate::base::id::NodeId;
 use crate::base::shared_map::SharedMap;
 

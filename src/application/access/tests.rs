@@ -3,6 +3,7 @@
 use super::principal::Caller;
 use super::*;
 use crate::base::codec;
+use crate::base::features::ACCESS_CHANGES;
 
 fn name(text: &str) -> Principal {
     text.parse().unwrap()

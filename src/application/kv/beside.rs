@@ -522,7 +522,7 @@ mod tests {
         for (index, command) in [(1, own_command(b"a")), (2, begin), (3, put("key")), (4, own_command(b"b"))]
         {
             let mut context = context(index, 1);
-            context.feature_level = crate::application::kv::TRANSACTIONS;
+            context.feature_level = crate::base::features::TRANSACTIONS;
             both.apply_in(&context, &command);
         }
         let wakes = |after| {

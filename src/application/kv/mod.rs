@@ -58,7 +58,6 @@ mod beside;
 mod command;
 mod key;
 mod last_changes;
-mod levels;
 mod oversized;
 mod own;
 mod range;
@@ -77,7 +76,6 @@ pub use self::command::{Answer, Command};
 use self::command::{ReceivedCommand, encode_value};
 use self::key::Key;
 use self::last_changes::LastChanges;
-pub use self::levels::{INDEXES, SYSTEM_KEYS, TRANSACTIONS};
 use self::oversized::Oversized;
 pub(crate) use self::own::{command_of_own, query_of_own};
 pub use self::own::{own_command, own_query};
@@ -93,6 +91,7 @@ use crate::application::state_machine::{
     Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine,
 };
 use crate::base::codec;
+pub use crate::base::features::{INDEXES, SYSTEM_KEYS, TRANSACTIONS};
 use crate::base::id::LogIndex;
 use crate::base::shared_map::SharedMap;
 

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::application::history::{CHANGE_BYTES_MAX, Change, Compacted};
+use crate::base::features::{EXACT_SCANS, INDEXES, SYSTEM_KEYS, TRANSACTIONS};
 use crate::base::primitives::{to_u64, to_usize};
 
 const MEBIBYTE: usize = 1024 * 1024;
@@ -327,7 +328,7 @@ fn watch_fails_once_the_rest_of_an_oversized_entry_is_compacted() {
 
 #[test]
 fn scan_undoes_the_rest_of_a_partly_compacted_entry_unless_replicas_would_disagree() {
-    for (level, count) in [(INDEXES, 0), (levels::EXACT_SCANS, 1)] {
+    for (level, count) in [(INDEXES, 0), (EXACT_SCANS, 1)] {
         let mut log = partly_compacted(level);
         let scan = Scan { at: Some(LogIndex::new(2)), ..Scan::of(Range::key("lock")) };
         let mut page: Page = log.ask(&Query::Scan(scan.clone())).unwrap();

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Range;
 use crate::application::history::{Change, Compacted};
 use crate::base::codec::{self, CodecError};
+use crate::base::features::TRANSACTIONS;
 use crate::base::id::LogIndex;
 
 /// Maximum number of conditions in a transaction, and of operations in each of its two branches.
@@ -36,7 +37,7 @@ const QUERY_MARK: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
 pub struct Entry {
     /// The value.
     pub value: Bytes,
-    /// Index of the command that created the key, or 0 if the store [did not record indexes](super::levels::INDEXES) yet.
+    /// Index of the command that created the key, or 0 if the store [did not record indexes](super::INDEXES) yet.
     pub created: LogIndex,
     /// Index of the last command that set the key, or 0 if the store did not record indexes yet.
     pub modified: LogIndex,
@@ -103,7 +104,7 @@ impl Transaction {
         marked(&[MARK], self)
     }
 
-    /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::levels::SYSTEM_KEYS).
+    /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
     pub(super) fn needs_versions(&self) -> bool {
         self.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)))
     }
@@ -132,7 +133,7 @@ pub enum Test {
     UnchangedAfter(LogIndex),
     /// The key has been set this many times since it was created. An absent key has version 0.
     ///
-    /// Needs feature level 4 ([`SYSTEM_KEYS`](super::levels::SYSTEM_KEYS)). All writes before that level count as one.
+    /// Needs feature level 4 ([`SYSTEM_KEYS`](super::SYSTEM_KEYS)). All writes before that level count as one.
     Version(u64),
 }
 
@@ -256,7 +257,7 @@ pub enum Refusal {
     /// The cluster's feature level is too low for transactions. Upgrade all nodes, and then raise it.
     #[error(
         "the cluster is at feature level {level}, but transactions need level {}; upgrade all nodes",
-        super::levels::TRANSACTIONS
+        TRANSACTIONS
     )]
     FeatureLevel {
         /// Current level of the cluster.

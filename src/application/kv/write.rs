@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::command::{Answer, ReceivedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::levels::{EXACT_SCANS, INDEXES};
 use super::transaction::{
     DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
     Test, Transacted, Transaction,
@@ -13,6 +12,7 @@ use super::transaction::{
 use super::{KeyValue, SYSTEM_PREFIX, Stored, Tracked, untracked};
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
+use crate::base::features::{EXACT_SCANS, INDEXES, LASTING_ATTACHMENTS};
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
@@ -202,7 +202,8 @@ impl KeyValue {
 
     /// Returns the session that a system key stays attached to when any client overwrites it.
     fn lasting_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
-        let is_protected = context.feature_level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        let is_protected =
+            context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
         is_protected.then(|| self.entry(key)?.session).flatten()
     }
 

@@ -16,10 +16,9 @@ use crate::application::state_machine::{
     SHORT_COMMAND, StateMachine, Verified,
 };
 use crate::base::codec;
+use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
 
-/// Lowest feature level at which the nesting of a command is limited.
-const DEPTH_LIMITED: u16 = 5;
 /// Limit below that level. Releases without a limit overflowed a stack of 8 MiB before it.
 const EARLIER_DEPTH_MAX: usize = 1 << 18;
 /// Stack for each byte of a command that exceeds the limit below that level, and the least and most in total, in bytes.
@@ -107,7 +106,7 @@ impl<T: Replicated> Typed<T> {
         }
         let command = &command[used..];
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
-            Err(error) if context.feature_level < DEPTH_LIMITED && depth::is_too_deep(&error) => {
+            Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // An earlier release may have applied this command, so it must have the same result.
                 let (per_byte, least, most) = EARLIER_STACK;
                 stacker::grow(command.len().saturating_mul(per_byte).clamp(least, most), || {

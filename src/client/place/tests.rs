@@ -3,8 +3,9 @@
 use core::time::Duration;
 
 use super::*;
-use crate::application::kv::{INDEXES, KeyValue, SYSTEM_KEYS};
+use crate::application::kv::KeyValue;
 use crate::application::state_machine::{Context, StateMachine};
+use crate::base::features::{INDEXES, SYSTEM_KEYS};
 use crate::base::time::Instant;
 use crate::client::{Holding, LeaseTime};
 

@@ -24,16 +24,16 @@ pub(crate) use self::effect::Effect;
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
+use crate::base::features::{LEASES, SIZED_RINGS, SUSPENDED_IN_DIRECTORY};
 use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::lineage::{Coexistence, Descent, Lineage, Loss, Succession, last_id_before};
 use crate::cluster_state::session::{
-    Applied, Call, ClusterTime, ControlEntry, LEASES, Owners, Sessions, commands_only, time_of_cluster_entry,
+    Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only, time_of_cluster_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
-use crate::partition::ring::SIZED_RINGS;
 use crate::raft::{Change, Entry, Position, Step};
 
 /// Size of the length field at the start of a snapshot, in bytes.
@@ -42,8 +42,6 @@ const LENGTH_BYTES: usize = 8;
 const HAS_RULES: u64 = 1 << 63;
 /// Version of the state machine that is active until the log records one.
 const FIRST_VERSION: u16 = 1;
-/// Lowest feature level at which a suspended member stays in the directory.
-const SUSPENDED_LISTED: u16 = 6;
 
 /// Renamed to [`ClusterState`].
 #[deprecated(note = "renamed to `ClusterState`")]
@@ -254,7 +252,7 @@ impl ClusterState {
 
     /// Returns whether a member stays in the directory when it is suspended.
     pub(crate) fn lists_suspended_members(&self) -> bool {
-        self.metadata.feature_level() >= SUSPENDED_LISTED
+        self.metadata.feature_level() >= SUSPENDED_IN_DIRECTORY
     }
 
     /// Begins the next generation with `survivor`, at index `at`. [`keep_only`](Self::keep_only) must follow.
@@ -514,7 +512,7 @@ fn reject_unsupported_level(
     let Command::SetFeatureLevel { to, .. } = command else { return None };
     // A suspended member may stay listed without a registration. Clients before 0.1.3 request level 3 for their first lease,
     // and would fail on this refusal.
-    if metadata.feature_level() >= SUSPENDED_LISTED.max(*to) {
+    if metadata.feature_level() >= SUSPENDED_IN_DIRECTORY.max(*to) {
         return None;
     }
     let (node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;

@@ -41,7 +41,7 @@ pub(crate) enum ControlEntry {
     Enroll(Box<enrollment::Change>),
     /// The deadline of the leader's state machine has passed. Needs feature level [`TIMERS`](super::TIMERS).
     Timer,
-    /// All nodes hash their states here, however large they are. Needs feature level [`TIMERS`](super::TIMERS).
+    /// All nodes hash their states here, however large they are. Needs feature level 5.
     Audit,
     Reserved7(Reserved),
     Reserved8(Reserved),

@@ -82,7 +82,9 @@ pub use self::oversight::{Release, SessionPage, SessionRow, SessionSelector};
 pub(crate) use self::owners::Owners;
 use self::owners::Use;
 pub(crate) use self::stamp::Stamp;
-use crate::application::access::{ACCESS_CHANGES, Principal};
+use crate::application::access::Principal;
+use crate::base::features::SESSION_QUOTAS;
+pub use crate::base::features::{LEASES, SESSIONS_END, TIMERS};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::saturating_u64;
@@ -93,12 +95,6 @@ use crate::cluster_state::directory::Listing;
 use crate::partition::metadata::{self, Delta, Outcome, Refusal};
 use crate::raft::Position;
 
-/// Lowest feature level at which sessions are leases.
-pub const LEASES: u16 = 3;
-/// Lowest feature level at which clients can end sessions, and a full session table rejects new sessions.
-pub const SESSIONS_END: u16 = 4;
-/// Lowest feature level at which a state machine has timers, and large states are compared.
-pub const TIMERS: u16 = 5;
 /// Maximum number of open sessions below feature level [`LEASES`].
 ///
 /// Opening another one evicts the session that would expire first.
@@ -594,7 +590,7 @@ impl Sessions {
     ) -> Applied {
         let most = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
         let free = most.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
-        let restricted = stamp.filter(|stamp| stamp.is_restricted && level >= ACCESS_CHANGES);
+        let restricted = stamp.filter(|stamp| stamp.is_restricted && level >= SESSION_QUOTAS);
         if restricted.is_some_and(|stamp| self.owners.is_at_quota(&stamp.caller, free, most)) {
             return Applied::Expired;
         }

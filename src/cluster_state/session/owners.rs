@@ -3,8 +3,7 @@
 //! # Sessions without an owner
 //!
 //! The log does not name the caller that has opened a session below feature level 5. Its lease must survive the first
-//! restriction of that caller, but another restricted client must not be able to break it. So from level
-//! [`ACCESS_CHANGES`] on:
+//! restriction of that caller, but another restricted client must not be able to break it. So from level 6 on:
 //!
 //! * An unrestricted caller that uses the session becomes its owner.
 //! * Any restricted client can extend it, and none can end it.
@@ -13,7 +12,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::stamp::Stamp;
-use crate::application::access::{ACCESS_CHANGES, Principal};
+use crate::application::access::Principal;
+use crate::base::features::SESSION_ADOPTION;
 use crate::base::id::LogIndex;
 use crate::base::shared_map::SharedMap;
 
@@ -41,7 +41,7 @@ pub(crate) struct Owners {
     counts: SharedMap<Principal, usize>,
 }
 
-/// The sessions that are not simply their owner's. There are none below feature level [`ACCESS_CHANGES`].
+/// The sessions that are not simply their owner's. There are none below feature level 6.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Exceptions {
     /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
@@ -108,7 +108,7 @@ impl Owners {
         }
         let Some(stamp) = stamp else { return Use::Full };
         let owner = self.owner_of(session);
-        if owner.is_some() || level < ACCESS_CHANGES {
+        if owner.is_some() || level < SESSION_ADOPTION {
             return if stamp.may_use(owner) { Use::Full } else { Use::Nothing };
         }
         if !stamp.is_restricted {

@@ -3,6 +3,7 @@
 use core::assert_matches;
 
 use super::*;
+use crate::base::features::{ACCESS_CHANGES, LEASES, SESSIONS_END};
 use crate::base::id::Term;
 use crate::base::primitives::to_u64;
 

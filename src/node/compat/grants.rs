@@ -5,7 +5,8 @@
 use bytes::Bytes;
 
 use super::envelope;
-use crate::application::access::{ACCESS_CHANGES, Change, Grant, PRODUCE_GRANTS, Policy};
+use crate::application::access::{Change, Grant, Policy};
+use crate::base::features::{ACCESS_CHANGES, PRODUCE_GRANTS};
 use crate::node::Reply;
 use crate::node::protocol::request::AccessAnswer;
 

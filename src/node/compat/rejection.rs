@@ -4,8 +4,8 @@
 
 use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
+use crate::base::features::DISK_FULL_REJECTION;
 use crate::base::payload;
-use crate::cluster_state::session::SESSIONS_END;
 use crate::node::Rejection;
 
 const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
@@ -19,7 +19,11 @@ fn disk_full() -> Rejection {
 
 /// Encodes a rejection for a cluster at this feature level, whose nodes and clients may not know it yet.
 pub(in crate::node) fn encode(rejection: Rejection, feature_level: u16) -> Rejection {
-    if rejection == Rejection::DiskFull && feature_level < SESSIONS_END { disk_full() } else { rejection }
+    if rejection == Rejection::DiskFull && feature_level < DISK_FULL_REJECTION {
+        disk_full()
+    } else {
+        rejection
+    }
 }
 
 /// Returns the rejection that a released variant carries, or else that variant.

@@ -22,14 +22,14 @@ use super::requests::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
-use crate::application::access::ACCESS_CONTROL;
+use crate::base::features::{ACCESS_CONTROL, MESSAGE_LINEAGE};
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::base::library_box::LibraryBox;
 use crate::base::machine::Machine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::lineage::{Lineage, MESSAGES_STAMPED};
+use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::formation::Formation;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
@@ -200,7 +200,7 @@ impl Context {
 
     /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode that.
     pub(super) fn stamp(&self) -> Option<Lineage> {
-        let is_stamped = self.metadata().feature_level() >= MESSAGES_STAMPED || self.is_joining_lineage();
+        let is_stamped = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
         if is_stamped { self.lineage() } else { None }
     }
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! An audit costs each node as much processor time as a snapshot, so the time between two grows with the state. A node
-//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`TIMERS`].
+//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`AUDITS`].
 
 use core::time::Duration;
 
@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use super::state_hash;
 use crate::application::state_machine::RestoreError;
 use crate::application::state_machine::stored::{DatabaseReader, RowDigest, RowHasher};
+use crate::base::features::AUDITS;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ControlEntry, TIMERS};
+use crate::cluster_state::session::ControlEntry;
 use crate::node::Event;
 use crate::node::context::Context;
 use crate::node::context::work::Work;
@@ -176,7 +177,7 @@ impl Audits {
 impl Part for Audits {
     /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < TIMERS {
+        if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
         let (measured, written) = self.size;

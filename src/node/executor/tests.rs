@@ -9,8 +9,9 @@ use super::*;
 use crate::application::state_machine::{
     ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine,
 };
+use crate::base::features::SESSIONS_END;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::{ClusterTime, Proposal, SESSIONS_END};
+use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::tests::cluster::Cluster;
 use crate::node::tests::formed_at;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};

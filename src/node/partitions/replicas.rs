@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
 use crate::application::access::Sender;
+use crate::base::features::{CLUSTER_ID, LINEAGE};
 use crate::base::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::base::knobs::Knob;
 use crate::base::library_box::LibraryBox;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
-use crate::cluster_state::lineage::{LINEAGE, draw_id};
+use crate::cluster_state::lineage::draw_id;
 use crate::cluster_state::session::{ControlEntry, Ordered};
 use crate::node::context::Context;
 use crate::node::parts::Part;
@@ -33,7 +34,7 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange};
+use crate::partition::replicas::exchange::{Addressed, Exchange};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
 use crate::partition::replicas::traffic::{Action, Traffic};
 use crate::raft;
@@ -394,7 +395,7 @@ impl Part for ReplicaHost {
 /// Returns whether this node leads a cluster that needs an ID.
 fn lacks_id(cx: &Context) -> bool {
     cx.cluster_state.id().is_none()
-        && (EXCHANGES..LINEAGE).contains(&cx.metadata().feature_level())
+        && (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level())
         && cx.leads()
 }
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::application::access::{ACCESS_CHANGES, ACCESS_CONTROL, Change, PolicyError, Revocation, Sender};
+use crate::application::access::{Change, PolicyError, Revocation, Sender};
+use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
 use crate::base::id::{RequestId, TopicId};
 use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};

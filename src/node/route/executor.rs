@@ -4,9 +4,10 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::features::EARLY_RENEWALS;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
-use crate::cluster_state::session::{Applied, SESSIONS_END, is_timer};
+use crate::cluster_state::session::{Applied, is_timer};
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
 use crate::node::executor::{ReadOnlyCall, TaskKind};
@@ -100,7 +101,7 @@ impl Core<'_> {
     fn answer_renewals(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
-        let may = is_slow && cx.leads() && cx.metadata().feature_level() >= SESSIONS_END;
+        let may = is_slow && cx.leads() && cx.metadata().feature_level() >= EARLY_RENEWALS;
         let Some(raft) = cx.raft.as_ref().filter(|_| may) else { return };
         let lookahead = &mut state.executor.lookahead;
         for entry in raft.applicable_after(lookahead.resume(cx.applied), ENTRIES_MAX, ENTRY_BYTES_MAX) {

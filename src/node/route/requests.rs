@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::application::access::Sender;
+use crate::base::features::LEASES;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::primitives::to_u64;
-use crate::cluster_state::session::{LEASES, Proposal};
+use crate::cluster_state::session::Proposal;
 use crate::node::backup::data::ExportRequest;
 use crate::node::compat;
 use crate::node::executor::ReadOnlyCall;

@@ -5,9 +5,9 @@ use core::assert_matches;
 use bytes::Bytes;
 
 use super::*;
-use crate::application::access::ACCESS_CHANGES;
 use crate::application::kv::KeyValue;
 use crate::base::effort;
+use crate::base::features::ACCESS_CHANGES;
 use crate::base::id::{
     BootId, LogIndex, NodeEpoch, PartitionEpoch, PartitionId, RequestId, Term, Token, TopicId,
 };

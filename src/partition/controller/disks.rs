@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::moves::{MoveObstacle, MoveProgress};
+use crate::base::features::DISK_REPORTS;
 use crate::base::id::{LogIndex, NodeId, Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::partition::metadata::{Metadata, Partition, RECONCILED};
+use crate::partition::metadata::{Metadata, Partition};
 use crate::partition::upkeep::Capacity;
 
 /// Maximum number of partitions in each list of a query.
@@ -320,7 +321,7 @@ impl Disks {
 
     /// Returns whether no report is expected of a node. One that is pinned to an earlier level gets one interval to send one.
     fn is_silent(&self, node: NodeId, metadata: &Metadata) -> bool {
-        let is_earlier = metadata.node(node).is_some_and(|record| record.features < RECONCILED);
+        let is_earlier = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
         !self.is_connected || (is_earlier && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
     }
 }

@@ -9,16 +9,13 @@ use super::{
     Command, Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why,
 };
 use crate::base::effort;
+use crate::base::features::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES, INACTIVE_REPLICAS};
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_u64;
 use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
-
-/// Feature level from which a replication factor can change, a new partition can have replicas on inactive nodes, and a
-/// draining node gets no new replica.
-pub(crate) const RECONCILED: u16 = 7;
 
 /// Sets the replication factor of a topic. The released [`Command`] cannot have a variant for it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -154,8 +151,11 @@ impl Metadata {
 
     /// Checks that a change of the replication factor would take effect.
     pub(crate) fn check_factor(&self, change: FactorChange) -> Result<(), Refusal> {
-        if self.feature_level() < RECONCILED {
-            return Err(Refusal::FeatureLevelTooLow { current: self.feature_level(), needed: RECONCILED });
+        if self.feature_level() < FACTOR_CHANGES {
+            return Err(Refusal::FeatureLevelTooLow {
+                current: self.feature_level(),
+                needed: FACTOR_CHANGES,
+            });
         }
         let topic = self.topic(change.topic).ok_or(Refusal::TopicUnknown(change.topic))?;
         if topic.version != change.version {
@@ -190,12 +190,13 @@ impl Metadata {
 
     /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
     pub(crate) fn inactive_max(&self, replicas: u16) -> usize {
-        if self.feature_level() < RECONCILED { 0 } else { usize::from(replicas.saturating_sub(1) / 2) }
+        if self.feature_level() < INACTIVE_REPLICAS { 0 } else { usize::from(replicas.saturating_sub(1) / 2) }
     }
 
     /// Returns whether a node takes no new replica because it is draining. An operator may already have found it empty.
     pub(super) fn refuses_replicas(&self, node: NodeId) -> bool {
-        self.node(node).is_some_and(|record| record.is_draining && self.feature_level() >= RECONCILED)
+        self.node(node)
+            .is_some_and(|record| record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS)
     }
 
     /// Checks that each assignment has `replicas` different nodes, and that enough of them are active.

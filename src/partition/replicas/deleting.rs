@@ -7,11 +7,11 @@
 use core::time::Duration;
 
 use super::Replicas;
-use super::exchange::FENCING;
 use super::hosted::{Hosted, WaitCondition};
 use super::io::{Consume, PartitionRequestError, offset_error};
 use super::tombstones::Deleted;
 use crate::base::effort;
+use crate::base::features::TOMBSTONES;
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::time::Instant;
 use crate::partition::log::What;
@@ -67,7 +67,7 @@ impl Replicas {
     /// Carries out a deletion of a replica.
     pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let tombstones = hosted.tombstones.trim(start, &hosted.producers, self.level >= FENCING);
+        let tombstones = hosted.tombstones.trim(start, &hosted.producers, self.level >= TOMBSTONES);
         let before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
         self.deleted_bytes += before - hosted.chunks.bytes();

@@ -23,17 +23,12 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Answer, Consume, PartitionRequest, PartitionRequestError, Produce};
+pub use crate::base::features::{EXCHANGES, FENCING};
 use crate::base::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
 use crate::base::time::WallSeconds;
 use crate::partition::replica::io::{Acks, Stamp};
-
-/// Lowest feature level with exchanges and opaque batches. A follower that supports it accepts several responses to one fetch.
-pub const EXCHANGES: u16 = 5;
-
-/// Lowest feature level with fencing, tombstones, and the questions that follow [`Question::Delete`].
-pub const FENCING: u16 = 6;
 
 /// Returns the maximum number of questions in an exchange, and of answers in its reply.
 pub(crate) fn questions_max() -> usize {

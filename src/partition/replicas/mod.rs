@@ -130,7 +130,7 @@ pub struct Replicas {
     settings: Settings,
     /// The session of this process, once it is registered.
     session: Option<NodeEpoch>,
-    /// ID of the cluster. It has one from the feature level [`EXCHANGES`](exchange::EXCHANGES) on.
+    /// ID of the cluster. It has one from feature level 5 on.
     cluster: Option<ClusterId>,
     /// Feature level of the cluster.
     level: u16,

@@ -6,7 +6,6 @@
 //! a sync for each short read would keep it from catching up.
 
 use super::Replicas;
-use super::exchange::{EXCHANGES, FENCING};
 use super::hosted::{Hosted, Parked, Reader};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
@@ -14,6 +13,7 @@ use super::tail::length;
 use super::traffic::{Restart, Traffic, WindowProbe};
 use super::window::WindowProgress;
 use crate::base::effort;
+use crate::base::features::{PIPELINED_FETCHES, TOMBSTONES};
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
@@ -27,7 +27,7 @@ pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
 
 /// Returns whether the process that has sent a fetch accepts several responses to it. `level` is that of the cluster.
 fn takes_several(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {
-    level >= EXCHANGES || replica.view().supports(node, fetch.session, EXCHANGES)
+    level >= PIPELINED_FETCHES || replica.view().supports(node, fetch.session, PIPELINED_FETCHES)
 }
 
 fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
@@ -124,7 +124,7 @@ impl Replicas {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
         let keeps_own = (fetched.fetch.at, fetched.fetch.knows.1) == (Fetch::BEYOND, start);
-        let is_needed = self.level >= FENCING && !keeps_own;
+        let is_needed = self.level >= TOMBSTONES && !keeps_own;
         let deleted =
             self.hosted.get(&partition).filter(|_| is_needed)?.producers.within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));

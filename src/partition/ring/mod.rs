@@ -19,8 +19,6 @@ use crate::base::sorted_map::SortedMap;
 
 /// Default number of virtual nodes per unit of weight on the ring of a cluster.
 pub(crate) const VIRTUAL_NODES: u32 = 128;
-/// Lowest feature level at which a cluster can have another number, and at which that is final.
-pub(crate) const SIZED_RINGS: u16 = 7;
 
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;

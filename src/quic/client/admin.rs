@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Instant, sleep};
 
 use super::lifecycle::Stage;
-use crate::application::kv::TRANSACTIONS;
+use crate::base::features::TRANSACTIONS;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::session::Proposal;
 use crate::node::{MemberStatus, Members, Part, Rejection, Reply, Request};

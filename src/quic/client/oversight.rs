@@ -7,8 +7,9 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::access::AccessError;
-use crate::application::access::{ACCESS_CHANGES, Principal};
+use crate::application::access::Principal;
 use crate::application::kv::{Query, system};
+use crate::base::features::ACCESS_CHANGES;
 use crate::base::id::LogIndex;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Queue, shares};

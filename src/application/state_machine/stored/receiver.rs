@@ -14,10 +14,9 @@ use super::engine::{Engine, OldRows, Survey, attempt};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
 use super::messages::{FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
 use super::spool::{COPY, Content, Spool, Verification};
+use crate::base::features::COPY_METHODS;
 use crate::base::id::NodeId;
 
-/// Lowest feature level at which all nodes understand a request with a [`CopyMethod`].
-const COPY_METHODS: u16 = 6;
 /// Most ticks for which a transfer pauses for lack of room.
 const PAUSE_TICKS_MAX: u32 = 32;
 

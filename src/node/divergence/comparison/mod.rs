@@ -28,11 +28,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::state_hash;
 use crate::application::state_machine::Hashes;
+use crate::base::features::DIVERGENCE_CHECKS;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::{ControlEntry, SESSIONS_END};
+use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::executor::calls::HashOptions;
 use crate::node::parts::Part;
@@ -110,7 +111,7 @@ impl Comparison {
         if self.marks_at.is_none()
             && self.is_due
             && cx.leads()
-            && cx.metadata().feature_level() >= SESSIONS_END
+            && cx.metadata().feature_level() >= DIVERGENCE_CHECKS
         {
             self.marks_at = Some(cx.now + INTERVAL);
         }

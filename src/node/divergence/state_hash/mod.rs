@@ -20,22 +20,20 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::application::state_machine::{Encoding, Verified, hash_of_histogram};
+use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
-/// Lowest feature level at which a hash names its encoding.
-const ENCODING_NAMED: u16 = 6;
-/// Number of bits that depend on the state at that level.
+/// Number of bits that depend on the state from feature level [`HASH_ENCODING`] on.
 const STATE_BITS: u32 = 62;
-/// Lowest feature level at which a hash has a part that ignores order, and the bits of that part.
-const CONTENT_HASHED: u16 = 7;
+/// The bits that ignore order, from feature level [`CONTENT_HASH`] on.
 const CONTENT: u64 = (1 << STATE_BITS) - (1 << 32);
 
 /// Returns the value to compare for an encoded state and the hash of its rows on disk, if there is one.
 pub(in crate::node) fn of(state: &[u8], rows: u64, verified: Verified, feature_level: u16) -> Option<u64> {
     let mut hash = xxh3_64(state) ^ rows;
-    if feature_level < ENCODING_NAMED {
+    if feature_level < HASH_ENCODING {
         return (!verified.is_converted).then_some(hash);
     }
-    if feature_level >= CONTENT_HASHED {
+    if feature_level >= CONTENT_HASH {
         let content = verified.content.unwrap_or_else(|| hash_of_histogram(state)) ^ rows;
         hash = (hash & !CONTENT) | (content & CONTENT);
     }
@@ -51,7 +49,7 @@ pub(in crate::node) fn of(state: &[u8], rows: u64, verified: Verified, feature_l
 pub(in crate::node) fn differ(ours: u64, theirs: u64, feature_level: u16) -> bool {
     // The content of a custom encoding includes the fields that `save` omits.
     (ours ^ theirs) & !CONTENT != 0
-        && (feature_level < ENCODING_NAMED || ours >> STATE_BITS == theirs >> STATE_BITS)
+        && (feature_level < HASH_ENCODING || ours >> STATE_BITS == theirs >> STATE_BITS)
 }
 
 /// Returns whether two values of this feature level show the same state apart from order, or `None` if they cannot tell.
@@ -59,7 +57,7 @@ pub(super) fn same_content(ours: u64, theirs: u64, feature_level: u16) -> Option
     if (ours ^ theirs) & !CONTENT == 0 {
         return Some(true);
     }
-    (feature_level >= CONTENT_HASHED && differ(ours, theirs, feature_level))
+    (feature_level >= CONTENT_HASH && differ(ours, theirs, feature_level))
         .then_some((ours ^ theirs) & CONTENT == 0)
 }
 

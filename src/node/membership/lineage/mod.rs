@@ -26,10 +26,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::features::LINEAGE;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::cluster_state::lineage::{LINEAGE, Lineage, Origin, draw_id};
+use crate::cluster_state::lineage::{Lineage, Origin, draw_id};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::parts::Part;

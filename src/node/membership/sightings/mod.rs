@@ -31,10 +31,11 @@ use serde::{Deserialize, Serialize};
 
 use self::verdict::{Evidence, Identity, Verdict, judge};
 use super::lineage::{MEMORY, NODES_MAX, greet, is_revoked};
+use crate::base::features::COPIES_RECORDED;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::cluster_state::lineage::{COPIES_RECORDED, Coexistence, Generation, Lineage, Origin, Superseded};
+use crate::cluster_state::lineage::{Coexistence, Generation, Lineage, Origin, Superseded};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::parts::Part;

@@ -3,9 +3,10 @@
 //! This depends only on the role of a caller and on the membership. [`permissions`](super::permissions) checks the rest.
 
 use crate::application::access::{Denial, Sender};
+use crate::base::features::RAISED_BY_CLIENTS;
 use crate::base::id::NodeId;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
-use crate::cluster_state::session::{LEASES, Proposal};
+use crate::cluster_state::session::Proposal;
 use crate::node::context::Context;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::message::{RepairMessage, StateMessage};
@@ -120,7 +121,7 @@ impl Rank {
             | Command::DeleteTopic { .. }
             | Command::AddPartitions { .. }
             | Command::ConfigureTopic { recovery: None, .. }
-            | Command::SetFeatureLevel { to: ..=LEASES, .. } => Rank::Client,
+            | Command::SetFeatureLevel { to: ..=RAISED_BY_CLIENTS, .. } => Rank::Client,
             Command::ConfigureTopic { .. }
             | Command::SetFeatureLevel { .. }
             | Command::FenceNode { reason: FenceReason::Operator, .. }

@@ -21,10 +21,11 @@ use serde::{Deserialize, Serialize};
 use self::burst::Burst;
 use crate::application::kv::KeyValue;
 use crate::application::rules::Rules;
+use crate::base::features::{SHARED_TIME, TIMERS};
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
-use crate::cluster_state::session::{ClusterTime, ControlEntry, TIMERS, seal_time};
+use crate::cluster_state::session::{ClusterTime, ControlEntry, seal_time};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::requests::throttle::Throttle;
@@ -76,7 +77,7 @@ impl LeaseTimer {
 
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
     pub(in crate::node) fn share_time(&mut self, cx: &Context) {
-        self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= TIMERS;
+        self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= SHARED_TIME;
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
@@ -137,7 +138,7 @@ impl Part for LeaseTimer {
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
-        let is_observed = self.has_queries && cx.metadata().feature_level() >= TIMERS;
+        let is_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
         if cx.leads() && (is_observed || next_checkpoint(cx).is_some()) {
             self.append(cx, seal_time(cx.cluster_time()), 1);
         }

@@ -7,9 +7,10 @@ use bytes::Bytes;
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::features::LEASES;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::machine::Machine as _;
-use crate::cluster_state::session::{ENDED_AT_ONCE, LEASES, Proposal};
+use crate::cluster_state::session::{ENDED_AT_ONCE, Proposal};
 use crate::node::tests::{elected, formed_at, hear, replies, settle, start};
 use crate::node::{Caller, Input, Node, Output, Reply, Request};
 use crate::raft::Body;

@@ -40,6 +40,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::features::{BATCHED_FORWARDS, LEASE_READS, SIZED_RINGS};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -51,13 +52,8 @@ use crate::node::{Outdated, Rejection};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, NodeState};
-use crate::partition::ring::SIZED_RINGS;
 use crate::raft::{self, SoftState};
 
-/// Lowest feature level at which forwarded proposals may share a message.
-const FORWARDS_TRAVEL_TOGETHER: u16 = 2;
-/// Lowest feature level at which all voters keep the promises that a leader's lease relies on.
-const PROMISES_KEPT: u16 = 3;
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const NEW: Duration = Duration::from_secs(10);
 /// The same as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
@@ -123,7 +119,7 @@ impl Registrations {
         }
         let pause = cx.election_timeout();
         self.tries_at = cx.now + pause;
-        match try_to_raise(cx, PROMISES_KEPT) {
+        match try_to_raise(cx, LEASE_READS) {
             Err(rejection) if cx.now >= self.asks_at => {
                 let led = cx.leads_since.map_or(pause, |(since, _)| cx.now.saturating_since(since));
                 self.asks_at = cx.now + led.max(pause);
@@ -213,12 +209,12 @@ pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
 
 /// Checks that forwarded proposals may share a message.
 pub(in crate::node) fn forwards_travel_together(cx: &Context) -> bool {
-    cx.metadata().feature_level() >= FORWARDS_TRAVEL_TOGETHER
+    cx.metadata().feature_level() >= BATCHED_FORWARDS
 }
 
 /// Checks that all voters keep the promises that a leader's lease relies on.
 pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
-    cx.metadata().feature_level() >= PROMISES_KEPT
+    cx.metadata().feature_level() >= LEASE_READS
 }
 
 /// Returns the error if the cluster's feature level is higher than this node understands.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::*;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine as _;
+use crate::base::features::LEASE_READS;
 use crate::base::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
 use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
@@ -363,7 +364,7 @@ fn leader_with_lease_reads_raises_level_when_all_members_support_it() {
     assert!((1..=5).contains(&appended), "an earlier version costs {appended} entries in 30 s");
     pair.reports_features = true;
     pair.query_for(leader, 70);
-    assert_eq!(pair.nodes[leader].metadata().feature_level(), PROMISES_KEPT);
+    assert_eq!(pair.nodes[leader].metadata().feature_level(), LEASE_READS);
     assert!(pair.nodes[leader].status().stats.reads_by_lease > 0);
 }
 

@@ -25,11 +25,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::features::is_raising_first_level;
 use crate::application::rules::Next;
 use crate::application::state_machine::{OtherRules, Rules, RulesInForce, StateMachine};
+use crate::base::features::MACHINE_VERSIONS;
 use crate::base::id::{BootId, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
-use crate::cluster_state::session::{ControlEntry, SESSIONS_END, command_in};
+use crate::cluster_state::session::{ControlEntry, command_in};
 use crate::formation::{self, Refusal};
 use crate::node::context::Context;
 use crate::node::executor::calls;
@@ -275,7 +276,7 @@ impl BinaryVersions {
         cx: &mut Context,
         node: NodeId,
     ) -> Option<Result<(), OtherRules>> {
-        if self.own.name().is_none() || cx.metadata().feature_level() < SESSIONS_END {
+        if self.own.name().is_none() || cx.metadata().feature_level() < MACHINE_VERSIONS {
             return Some(Ok(()));
         }
         let Some(binary) = self.trusted(node) else {
@@ -364,7 +365,7 @@ impl BinaryVersions {
         let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
         let is_recent =
             |(since, _): (Instant, _)| cx.now < since + cx.election_timeout() * FIRST_VERSION_FACTOR;
-        let may_activate = cx.metadata().feature_level() >= SESSIONS_END || is_raising_first_level(cx);
+        let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
         has_next && may_activate && cx.leads_since.is_some_and(is_recent)
     }
 
@@ -382,7 +383,7 @@ impl Part for BinaryVersions {
     /// Returns the time at which this leader looks for the next version.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let has_next = cx.leads()
-            && cx.metadata().feature_level() >= SESSIONS_END
+            && cx.metadata().feature_level() >= MACHINE_VERSIONS
             && self.own.is_ahead_of(cx.cluster_state.rules());
         has_next.then_some(self.looks_at)
     }

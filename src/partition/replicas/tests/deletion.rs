@@ -4,6 +4,7 @@ use core::assert_matches;
 
 use super::exchange::Question;
 use super::*;
+use crate::base::features::EXCHANGES;
 
 impl World {
     /// Asks node 1 to delete, and returns its answer if there is one within some seconds.
@@ -145,7 +146,7 @@ fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
         world.sleep(1000);
     }
     assert_matches!(world.delete(1, 1), Some(Ok(_)));
-    world.features = exchange::EXCHANGES;
+    world.features = EXCHANGES;
     world.restart(3);
     let partition = world.partition(0);
     while world.hosts[&id(3)].replicas.replica(partition).unwrap().log().end < Offset::new(2) {
@@ -158,7 +159,7 @@ fn empty_follower_gets_records_without_a_fetch_at_the_new_start() {
 #[test]
 fn records_follow_a_restart_only_while_the_link_has_fewer_than_two_copies() {
     let mut world = World::with_batches();
-    world.features = exchange::EXCHANGES;
+    world.features = EXCHANGES;
     world.crash(3);
     world.restart(3);
     world.delete(6, 2);

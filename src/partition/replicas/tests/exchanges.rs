@@ -3,6 +3,7 @@
 use core::assert_matches;
 
 use super::*;
+use crate::base::features::FENCING;
 use crate::partition::replicas::exchange::{Addressed, Exchange, Question};
 
 impl World {
@@ -11,7 +12,7 @@ impl World {
         let mut world = World::new(1, Settings::default());
         for host in world.hosts.values_mut() {
             host.replicas.note_cluster(Some(ClusterId::new(1)));
-            host.replicas.note_level(exchange::FENCING);
+            host.replicas.note_level(FENCING);
         }
         for _ in 0..3 {
             world.produce(1, 0, &["a", "b"]);

@@ -1,6 +1,7 @@
 //! Replication over links that are slow or lose messages.
 
 use super::*;
+use crate::base::features::EXCHANGES;
 use crate::base::primitives::to_usize;
 
 const RECORD_BYTES: usize = 10_000;
@@ -174,7 +175,7 @@ fn process_that_may_run_an_earlier_release_gets_one_response_to_a_fetch() {
             world.produce(1, 0, &["0123456789"]);
             world.run();
         }
-        world.features = exchange::EXCHANGES;
+        world.features = EXCHANGES;
         world.restart(3);
         let partition = world.partition(0);
         let known = world.metadata.node(id(3)).unwrap().epoch;

@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use tokio::time::sleep;
 
+use crate::base::features::SIZED_RINGS;
 use crate::base::id::LogIndex;
 use crate::base::primitives::unpoisoned;
 use crate::client::ClientError;
 use crate::node::protocol::request::NodeRequest;
 use crate::partition::metadata::{Delta, Metadata};
-use crate::partition::ring::SIZED_RINGS;
 use crate::quic::client::events::Events;
 use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};

@@ -41,7 +41,6 @@ use crate::partition::metadata::{
 use crate::partition::planner::steps::{self, Schedule};
 use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
 use crate::partition::records::{OpaqueBatch, Record};
-use crate::partition::replicas::exchange::{EXCHANGES, FENCING};
 use crate::partition::retention::Retention;
 use crate::partition::ring::VIRTUAL_NODES;
 use crate::partition::{HashRing, RingError, RingNode, planning};
@@ -50,6 +49,7 @@ use crate::quic::signal::Signal;
 use crate::quic::task::spawn;
 
 pub use self::follower::MetadataEvent;
+use crate::base::features::{EXCHANGES, FENCING};
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;

@@ -1,11 +1,12 @@
 //! Changes replication factors, and asks the controller for its moves.
 
 use super::PartitionManager;
+use crate::base::features::FACTOR_CHANGES;
 use crate::client::{ClientError, PartitionError};
 use crate::node::Reply;
 use crate::node::protocol::request::NodeRequest;
 use crate::partition::controller::MoveList;
-use crate::partition::metadata::{FactorChange, Metadata, RECONCILED, Refusal};
+use crate::partition::metadata::{FactorChange, Metadata, Refusal};
 use crate::partition::planning::AssignError;
 
 impl PartitionManager {
@@ -35,7 +36,7 @@ impl PartitionManager {
             // A node of an earlier release does not know the request.
             Reply::Answer { .. } => {
                 let current = self.with_metadata(Metadata::feature_level);
-                return Err(Refusal::FeatureLevelTooLow { current, needed: RECONCILED }.into());
+                return Err(Refusal::FeatureLevelTooLow { current, needed: FACTOR_CHANGES }.into());
             }
             other => return Err(ClientError::unexpected(&other).into()),
         }

@@ -13,6 +13,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use crate::base::features::{ADMISSION_UPDATES, JOIN_TOKENS};
 use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
@@ -29,10 +30,6 @@ use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 
-/// Feature level from which all members understand the entries.
-const ENROLLMENT: u16 = 4;
-/// Feature level from which an admission can be corrected and prolonged.
-const AMENDMENTS: u16 = 5;
 /// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
 const SILENCE_MILLIS: usize = 30_000;
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
@@ -70,7 +67,7 @@ pub(in crate::node) fn answer_enrollment(
         EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
         _ if !cx.leads() => return cx.reject(cx.not_leader()),
         _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(EnrollmentResponse::Pending),
-        _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         EnrollmentRequest::Tokens => {
             let now = cx.cluster_time().elapsed();
             Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().status(now)))
@@ -91,7 +88,7 @@ pub(in crate::node) fn answer_enrollment(
 fn check_newcomer(cx: &Context, newcomer: &JoiningNode) -> Result<Option<NodeId>, JoinRefusal> {
     let enrollment = cx.cluster_state.enrollment();
     match enrollment.admission_of(newcomer) {
-        None if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        None if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         None => enrollment.check_token(cx.cluster_time().elapsed(), &newcomer.token).map(|()| None),
         Some((node, _)) if cx.membership().is_some_and(|members| members.has_known(*node)) => {
             Err(JoinRefusal::KeyUsed(*node))
@@ -125,7 +122,7 @@ fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     let found: BTreeSet<NodeId> =
         members().filter(|member| is_former(member) && earlier.is_none_or(|own| *member < own)).collect();
     match earlier {
-        Some(own) if found.is_empty() || cx.metadata().feature_level() < AMENDMENTS => {
+        Some(own) if found.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
             members().filter(|member| chain(own).any(|former| former == *member)).collect()
         }
         Some(_) | None => found,
@@ -142,7 +139,7 @@ fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, J
         return Err(JoinRefusal::NoSuchNode(unknown));
     }
     if let Some((node, open)) = enrollment.admission_of(newcomer)
-        && cx.metadata().feature_level() < AMENDMENTS
+        && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
         let is_added =
             |named| cx.membership().is_some_and(|it| it.contains(named)) && !formers.contains(&named);
@@ -174,7 +171,7 @@ fn admit_newcomer(
     newcomer.replaces = formers.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
     if let Some((node, open)) = earlier {
         newcomer.token = open.newcomer.token;
-        if open.newcomer == newcomer || cx.metadata().feature_level() < AMENDMENTS {
+        if open.newcomer == newcomer || cx.metadata().feature_level() < ADMISSION_UPDATES {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
             return Ok(EnrollmentResponse::Admitted(node, open.certificate.clone(), addresses.collect()));
         }
@@ -255,7 +252,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
         joining.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
     let expiring = enrollment.admissions.iter().find(|(node, open)| {
         let is_awaited = needed.contains(node) && enrollment.predecessors(**node).any(is_missing);
-        is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= AMENDMENTS
+        is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
     });
     let prolonged = expiring.map(|(node, open)| Change::Amend(*node, open.newcomer.clone()));
     if let Some(change) =

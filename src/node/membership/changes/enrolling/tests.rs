@@ -6,6 +6,7 @@ use crypto::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::features::{ADMISSION_UPDATES, JOIN_TOKENS};
 use crate::base::time::Instant;
 use crate::cluster_state::enrollment::token_id;
 use crate::cluster_state::ledger::ClusterState;
@@ -398,7 +399,7 @@ fn commit(node: &mut Node<KeyValue>) {
 
 #[test]
 fn next_node_at_the_address_of_a_lost_joining_node_replaces_its_unlisted_predecessor() {
-    let node = leader_with_admission(AMENDMENTS);
+    let node = leader_with_admission(ADMISSION_UPDATES);
     assert_eq!(node.core.cx.address_of(id(2)), None);
     let next = JoiningNode { key: [9; 32], replaces: None, ..successor_of(2) };
     assert_eq!(formers(&node.core.cx, &next), BTreeSet::from([id(2)]));
@@ -430,7 +431,7 @@ fn review_for_two_days(node: &mut Node<KeyValue>) {
 
 #[test]
 fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows_it() {
-    for (level, open) in [(ENROLLMENT, 0), (AMENDMENTS, 1)] {
+    for (level, open) in [(JOIN_TOKENS, 0), (ADMISSION_UPDATES, 1)] {
         let mut node = leader_with_admission(level);
         review_for_two_days(&mut node);
         assert_eq!(pending_joins(&node.core.cx).len(), open, "level {level}");
@@ -439,7 +440,7 @@ fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows
 
 #[test]
 fn admission_that_cannot_be_amended_is_repeated_only_with_the_same_predecessor() {
-    let node = leader_with_admission(ENROLLMENT);
+    let node = leader_with_admission(JOIN_TOKENS);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
     assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
     let corrected = JoiningNode { replaces: Some(id(1)), ..successor_of(2) };
@@ -449,7 +450,7 @@ fn admission_that_cannot_be_amended_is_repeated_only_with_the_same_predecessor()
 #[test]
 fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
     for has_successor in [false, true] {
-        let mut node = leader_with_admission(AMENDMENTS);
+        let mut node = leader_with_admission(ADMISSION_UPDATES);
         if has_successor {
             enroll(&mut node.core.cx, Change::Admit(id(4), successor_of(3))).unwrap();
         }
@@ -466,7 +467,7 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
 
 #[test]
 fn successor_inherits_the_vote_of_a_promoted_standby() {
-    let mut node = leader_with_admission(AMENDMENTS);
+    let mut node = leader_with_admission(ADMISSION_UPDATES);
     let mut listing = node.core.cx.listing();
     listing.votes = false;
     crate::node::membership::join::record_listing(&mut node.core.cx, id(2), listing);

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::*;
 use crate::application::kv::KeyValue;
+use crate::base::features::LEASES;
 use crate::base::id::RequestId;
 use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
-use crate::cluster_state::session::LEASES;
 use crate::node::tests::{config, elected, formed, formed_at, hear, id, replies, settle, start};
 use crate::node::{Caller, Config, Input, Limits, Message, Node, Output, Request};
 use crate::raft::{BIRTH, Ballot, Body, Message as RaftMessage, Position, Refusal, Role};
