@@ -1,5 +1,6 @@
 //! The lowest layer: IDs, time, random streams, encodings, and the trait that every protocol implements.
 
+pub(crate) mod backoff;
 pub mod codec;
 pub mod effort;
 pub(crate) mod fair;

@@ -71,9 +71,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::backoff::{Backoff, with_jitter};
 use crate::base::id::{NodeId, PeerName, Token};
 use crate::base::machine::Machine;
-use crate::base::primitives::saturating_u64;
 use crate::base::rng::{Seed, Stream};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -95,10 +95,8 @@ pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
 const LATENESS_MAX: Duration = Duration::from_millis(250);
 /// Number of pauses that restart the wait. Further ones do not, so that a host that is always slow still bootstraps.
 const PAUSES_MAX: u8 = 8;
-/// Shortest interval between two greetings to a peer.
-const GREETING_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Longest interval between two greetings to a peer.
-const GREETING_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Interval between two greetings to a peer.
+const GREETING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// Renamed to [`FormationState`].
 #[deprecated(note = "renamed to `FormationState`")]
@@ -268,7 +266,7 @@ impl Formation {
             refusal: None,
             now,
             greet_at: now,
-            greeting_interval: GREETING_INTERVAL_MIN,
+            greeting_interval: GREETING_BACKOFF.min,
             jitter: seed.stream("formation greeting", 0),
             tokens: seed.stream("formation token", 0),
             outputs: VecDeque::new(),
@@ -625,10 +623,8 @@ impl Formation {
         for name in self.peers.clone() {
             self.greet(name);
         }
-        let interval = saturating_u64(self.greeting_interval.as_nanos());
-        let jittered = interval / 2 + self.jitter.below(interval);
-        self.greet_at = self.now + Duration::from_nanos(jittered);
-        self.greeting_interval = (self.greeting_interval * 2).min(GREETING_INTERVAL_MAX);
+        self.greet_at = self.now + with_jitter(self.greeting_interval, &mut self.jitter);
+        self.greeting_interval = GREETING_BACKOFF.after(self.greeting_interval);
     }
 
     /// Returns the time of the next greeting to the listed peers; `None` if this node no longer needs them.
@@ -674,7 +670,7 @@ impl Machine for Formation {
                 }
                 if self.peers.contains(&name) {
                     self.identified.insert(name, node);
-                    self.greeting_interval = GREETING_INTERVAL_MIN;
+                    self.greeting_interval = GREETING_BACKOFF.min;
                     self.greet_at = self.greet_at.min(now);
                 }
             }
@@ -703,7 +699,7 @@ impl Machine for Formation {
             Input::Recorded => {
                 if let Some(recorded) = self.recording.take() {
                     self.standing = recorded;
-                    self.greeting_interval = GREETING_INTERVAL_MIN;
+                    self.greeting_interval = GREETING_BACKOFF.min;
                     self.greet_at = self.greet_at.min(now);
                 }
             }

@@ -349,7 +349,7 @@ fn greetings_repeat_with_jitter_until_the_cluster_is_formed() {
         times.push(due);
     }
     assert!(times.windows(2).all(|pair| pair[0] < pair[1]));
-    assert!(times[5].saturating_since(times[4]) <= GREETING_INTERVAL_MAX * 3 / 2);
+    assert!(times[5].saturating_since(times[4]) <= GREETING_BACKOFF.max * 3 / 2);
 }
 
 /// A node without peers that has to prove its address.

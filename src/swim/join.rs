@@ -17,16 +17,15 @@ use super::message::METADATA_INLINE_MAX;
 use super::seeds::Seed;
 use super::state::{Joining, Purpose};
 use super::table::MemberIndex;
-use super::{Answer, Card, Epoch, Event, Lifecycle, Output, Question, Swim, Target, random_part};
+use super::{Answer, Card, Epoch, Event, Lifecycle, Output, Question, Swim, Target};
+use crate::base::backoff::{Backoff, with_jitter};
 use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
 
 /// Maximum number of other members in the answer to a join request.
 const WELCOME_MAX: usize = 64;
-/// Average pause before the first retry.
-const RETRY_MIN: Duration = Duration::from_millis(250);
-/// Number of times that the pause doubles.
-const RETRY_DOUBLINGS: u32 = 5;
+/// Average delay before a retry.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 impl Joining {
     pub(super) fn start(seeds: &[PeerName]) -> Joining {
@@ -54,10 +53,9 @@ impl Swim {
         for seed in &mut self.joining.seeds {
             self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
         }
-        let longest = RETRY_MIN * (1 << self.joining.attempts.min(RETRY_DOUBLINGS));
+        let delay = BACKOFF.after_retries(self.joining.attempts);
         self.joining.attempts += 1;
-        let wait = longest / 2 + random_part(&mut self.draws.heal, longest);
-        self.joining.retry = Some(self.now + wait);
+        self.joining.retry = Some(self.now + with_jitter(delay, &mut self.draws.heal));
     }
 
     pub(super) fn join_if_due(&mut self) {

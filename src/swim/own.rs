@@ -31,11 +31,12 @@ use super::send::FirstItem;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
 use super::table::MemberIndex;
 use super::{Event, Lifecycle, Question, Swim, Target};
+use crate::base::backoff::Backoff;
 use crate::base::id::NodeId;
 use crate::base::time::WallSeconds;
 
-/// Maximum pause between two refutations of claims by another process with this ID.
-const FIGHT_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Delay between two refutations of claims by another process with this ID.
+const DUPLICATE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Number of times that another process must exceed this member's epoch before it counts as running.
 ///
 /// If the claims came from this member's own past, its peers would have to remember that many records, each
@@ -204,10 +205,8 @@ impl Swim {
         if now < duplicate.silent_until {
             return;
         }
+        duplicate.silent_until = now + DUPLICATE_BACKOFF.after_retries(duplicate.refutation_count);
         duplicate.refutation_count += 1;
-        let pause = Duration::from_secs(1 << duplicate.refutation_count.saturating_sub(1).min(6))
-            .min(FIGHT_PAUSE_MAX);
-        duplicate.silent_until = now + pause;
         self.stats.refutations += 1;
         let boot = duplicate.boot;
         let id = Some(self.config.id);

@@ -33,6 +33,7 @@ use super::context::Context;
 use super::executor::calls;
 use super::parts::Part;
 use super::{Event, Halt, NotReady, Output, SnapshotMeta};
+use crate::base::backoff::Backoff;
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::primitives::to_u64;
 use crate::base::ration::Ration;
@@ -41,10 +42,10 @@ use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
 
-/// Shortest and longest pause after a snapshot that had no room, or could not be read back.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-/// Shortest and longest pause after a snapshot of a leader that could not be used.
-const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+/// Delay after a snapshot that had no room, or could not be read back.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+/// Delay after a snapshot of a leader that could not be used.
+const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
 const ENTRY_OVERHEAD: u64 = 128;
 
@@ -189,7 +190,7 @@ impl Snapshots {
     /// Notes that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
         if self.lacks_room {
-            self.waits_until = self.waits_until.map(|until| until.min(now + PAUSE.0));
+            self.waits_until = self.waits_until.map(|until| until.min(now + BACKOFF.min));
         }
     }
 
@@ -217,7 +218,7 @@ impl Snapshots {
     /// Notes that a snapshot of the leader could not be used, and accepts none for a while.
     pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
         let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.pause);
-        let pause = (before * 2).clamp(REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
+        let pause = REFUSAL_BACKOFF.after(before);
         self.refused = Some(Refused { index, reason, until: now + pause, pause });
     }
 
@@ -294,7 +295,8 @@ impl Snapshots {
         self.note_readable(snapshot.at.index);
         // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
         // operator has freed some.
-        if self.lacks_room && (1..=snapshot.state.len()).contains(&self.too_long) && self.pause < PAUSE.1 {
+        if self.lacks_room && (1..=snapshot.state.len()).contains(&self.too_long) && self.pause < BACKOFF.max
+        {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
         }
@@ -364,7 +366,7 @@ impl Snapshots {
     }
 
     fn postpone_snapshot(&mut self, cx: &Context) {
-        self.pause = (self.pause * 2).clamp(PAUSE.0, PAUSE.1);
+        self.pause = BACKOFF.after(self.pause);
         self.task = None;
         self.is_wanted = true;
         self.waits_until = Some(cx.now + self.pause);

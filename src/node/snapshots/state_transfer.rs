@@ -35,6 +35,7 @@ use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{
     DatabaseHandle, DatabaseReader, Maintenance, Round, Service, StateGap,
 };
+use crate::base::backoff::Backoff;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::payload;
 use crate::base::primitives::{to_u64, to_usize};
@@ -54,6 +55,8 @@ const PARTS_PER_PIECE: u64 = 4;
 const PIECE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const TRIES_MAX: u32 = 3;
+/// Longest timeout of a request, in election timeouts.
+const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// Number after which it tries another voter.
 const TRIES_AT_LEADER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
@@ -230,8 +233,8 @@ impl StateTransfer {
             self.number += 1;
             transfer.sent_at = cx.now;
         }
-        let patience = cx.election_timeout() * (1 << transfer.tries.min(TRIES_MAX));
-        transfer.sends_at = Some(cx.now + patience);
+        let backoff = Backoff::new(cx.election_timeout(), cx.election_timeout() * TIMEOUT_FACTOR_MAX);
+        transfer.sends_at = Some(cx.now + backoff.after_retries(transfer.tries));
         transfer.tries = transfer.tries.saturating_add(1);
         send(cx, source, StateMessage::Request(self.number, transfer.request.clone()));
         if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {

@@ -9,7 +9,7 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{ENTRY_OVERHEAD, PAUSE, Snapshots, first_limit};
+use super::{BACKOFF, ENTRY_OVERHEAD, Snapshots, first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
@@ -194,7 +194,8 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
     let mut node = leader();
     let snapshot = formed().snapshot.unwrap();
     let too_long = snapshot.state.len();
-    let mut snapshots = Snapshots { lacks_room: true, too_long, pause: PAUSE.1 / 2, ..Snapshots::default() };
+    let mut snapshots =
+        Snapshots { lacks_room: true, too_long, pause: BACKOFF.max / 2, ..Snapshots::default() };
     for saving in [None, Some(&snapshot)] {
         snapshots.save_own(&mut node.core.cx, snapshot.clone());
         assert_eq!(snapshots.saving(), saving);

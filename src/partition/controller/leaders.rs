@@ -5,6 +5,7 @@
 
 use super::watch::Watch;
 use super::{Controller, LeaderRebalance, Speed};
+use crate::base::backoff::Backoff;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::time::Instant;
@@ -16,8 +17,8 @@ const ELECTIONS_AT_ONCE: usize = 64;
 const PARTITIONS_AT_ONCE: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
 const SETTLES_AFTER: u32 = 5;
-/// Number of times that this wait doubles for a node that is unfit again and again.
-const DOUBLINGS_MAX: u32 = 6;
+/// This wait doubles for a node that is unfit again and again, up to this factor.
+const WAIT_FACTOR_MAX: u32 = 64;
 
 impl Controller {
     /// Notes what the nodes report about their fitness to lead.
@@ -32,8 +33,8 @@ impl Controller {
             let has_lasted = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if has_lasted {
                 periods.count = periods.count.saturating_add((!periods.has_lasted).into());
-                periods.waits_until = now
-                    + settles_after.saturating_mul(1 << periods.count.saturating_sub(1).min(DOUBLINGS_MAX));
+                let backoff = Backoff::new(settles_after, settles_after.saturating_mul(WAIT_FACTOR_MAX));
+                periods.waits_until = now + backoff.after_retries(periods.count.saturating_sub(1));
             }
             periods.has_lasted = has_lasted;
         }

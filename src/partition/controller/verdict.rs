@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::watch::{HeartbeatSender, Watch};
 use super::{Controller, Life, NodeObservation, seems_failed};
+use crate::base::backoff::Backoff;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, NodeState};
@@ -203,8 +204,7 @@ impl Controller {
         if flaps == 0 && record.reason == FenceReason::New {
             return Duration::ZERO;
         }
-        let doubled = settings.unfence_hold.saturating_mul(1 << flaps.saturating_sub(1));
-        doubled.min(settings.unfence_hold_max)
+        Backoff::new(settings.unfence_hold, settings.unfence_hold_max).after_retries(flaps.saturating_sub(1))
     }
 
     /// Returns the command that carries out a verdict, if it needs one.

@@ -19,6 +19,7 @@ use super::connections::CLOSED;
 use super::exchanges::Ticket;
 use super::lifecycle::Stage;
 use super::partition_manager::NO_METADATA;
+use crate::base::backoff::Backoff;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time;
@@ -29,8 +30,8 @@ use crate::partition::replicas::exchange::{Addressed, Question};
 use crate::partition::replicas::io::{Answer, PartitionRequestError};
 use crate::quic::{PartitionManager, Route, RouteBy};
 
-/// Shortest and longest delay before the next attempt.
-const PAUSES: [Duration; 2] = [Duration::from_millis(30), Duration::from_secs(1)];
+/// Delay before the next attempt.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(30), Duration::from_secs(1));
 /// Size in bytes up to which a refused batch is sent again without asking first.
 const SMALL_BYTES: usize = 1024;
 /// Interval at which an attempt checks that its node is still the leader.
@@ -230,7 +231,7 @@ impl LeaderRequest {
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
             && let Some(began) = self.unconfirmed_since.take()
         {
-            self.pause = self.pause.max(PAUSES[0]);
+            self.pause = self.pause.max(BACKOFF.min);
             return self.state = State::Refreshing(began);
         }
         let result = self.call.not_sent(error).map(Err);
@@ -289,7 +290,7 @@ impl LeaderRequest {
                     && self.route.is_some()
                     && situation.0 != self.route
                     && !situation.1;
-                self.pause = if is_new { PAUSES[0] } else { (self.pause * 2).clamp(PAUSES[0], PAUSES[1]) };
+                self.pause = if is_new { BACKOFF.min } else { BACKOFF.after(self.pause) };
                 State::Pausing(Instant::now() + self.pause, situation)
             }
         };
@@ -355,7 +356,7 @@ impl LeaderRequest {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.min(*until)) => {}
-                    () = target.partitions.wait_until(|| target.situation() != *situation) => self.pause = PAUSES[0] / 2,
+                    () = target.partitions.wait_until(|| target.situation() != *situation) => self.pause = BACKOFF.min / 2,
                     () = client.reached(Stage::Stopping) => {}
                 }
                 self.attempt(target, None);

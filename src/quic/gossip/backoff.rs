@@ -11,17 +11,17 @@ use std::net::SocketAddr;
 
 use tokio::time::Instant;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
-/// First and longest pause. Each is four times as long as the one before.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Length of a pause. Each is four times as long as the one before.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 /// Maximum number of members with a pause. Beyond it, the one with the lowest ID is forgotten.
 const MEMBERS_MAX: usize = 4096;
 
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(super) struct DialPauses {
     pauses: SortedMap<NodeId, Pause>,
     /// Number of changes of this member's certificate and CAs when those dials failed.
     reloads: u64,
@@ -33,7 +33,7 @@ struct Pause {
     length: Duration,
 }
 
-impl Backoff {
+impl DialPauses {
     /// Ends all pauses if the certificate or the CAs of this member have changed.
     pub(super) fn note_reloads(&mut self, reloads: u64) {
         if core::mem::replace(&mut self.reloads, reloads) != reloads {
@@ -52,7 +52,8 @@ impl Backoff {
         if self.is_paused(now, member, address) {
             return;
         }
-        let length = self.pause_of(member, address).map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last.length * 4));
+        let previous = self.pause_of(member, address).map_or(Duration::ZERO, |pause| pause.length);
+        let length = BACKOFF.after(previous * 2);
         self.pauses.insert(member, Pause { address, began: now, length });
         if self.pauses.len() > MEMBERS_MAX {
             self.pauses.pop_first();

@@ -28,6 +28,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::scrub::Scrub;
+use crate::base::backoff::Backoff;
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
@@ -47,8 +48,8 @@ use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 
 /// Time after which the next replica is asked. A later answer still counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Shortest and longest pause after all ranges were tried.
-const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+/// Delay after all ranges were tried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Pause after a range that needs no request. It bounds the work of a step.
 const SKIP_PAUSE: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
@@ -210,7 +211,7 @@ impl Repair {
     /// Chooses the next range. If there is none to ask for, schedules the next call.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
         let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
-            self.pause = (self.pause * 2).clamp(PAUSES[0], PAUSES[1]);
+            self.pause = BACKOFF.after(self.pause);
             self.due = (self.damaged.len() > 0).then(|| cx.now + self.pause);
             return None;
         };
@@ -369,7 +370,7 @@ impl Repair {
                 UpkeepResult::Scrubbed(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
             ) => {
                 self.attempt = None;
-                self.due = Some(cx.now + PAUSES[1]);
+                self.due = Some(cx.now + BACKOFF.max);
             }
             (None, _) => {}
         }
