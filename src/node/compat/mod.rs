@@ -9,7 +9,7 @@
 //!
 //! # The idea
 //!
-//! Those types are frozen, which `tests/released_api` enforces. Whatever they have no variant for travels in a *carrier*: a
+//! Those types are frozen, which `tests/released/api` enforces. Whatever they have no variant for travels in a *carrier*: a
 //! released variant that earlier releases tolerate. This module decodes each input once, where it enters the node, and
 //! encodes each message and reply where it leaves. No other code knows a carrier, which `tests/tidy.rs` enforces, and
 //! `tests/released/carriers.txt` has the bytes of each.

@@ -1,10 +1,10 @@
 //! Storage: a batch is written completely or not at all, and errors of the disk are reported.
 
 mod backup;
+mod before_levels;
 mod level_4;
 mod level_5;
 mod level_6;
-mod previous;
 mod released;
 mod segments;
 

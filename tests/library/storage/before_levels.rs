@@ -1,5 +1,5 @@
 //! A data folder of an earlier build, from before there were feature levels: it opens with all its data, and a node
-//! starts on it and continues. `tests/previous` has its files, without the zeros at the end of the log.
+//! starts on it and continues. `tests/released/before-levels` has its files, without the zeros at the end of the log.
 
 use std::assert_matches;
 use std::path::Path;
@@ -28,7 +28,7 @@ fn owner() -> Owner {
 
 /// Copies the folder. `change` may modify the log.
 fn copied(change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
-    copied_from("tests/previous", change)
+    copied_from("tests/released/before-levels", change)
 }
 
 fn copied_from(fixture: &str, change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
@@ -94,10 +94,10 @@ fn directory_of_an_earlier_build_opens_with_all_data_and_its_node_continues() {
     assert!(node.indexes().unwrap().applied > LogIndex::new(6), "it goes on");
 }
 
-/// Copies `tests/previous/three-writes`, which a build at feature level 4 has written, and overwrites one of its records. Like
+/// Copies `tests/released/three-writes`, which a build at feature level 4 has written, and overwrites one of its records. Like
 /// the folder of such a build that has halted for a repair, it has no checkpoint.
 fn with_damaged(record: &[u8]) -> tempfile::TempDir {
-    copied_from("tests/previous/three-writes", |log| {
+    copied_from("tests/released/three-writes", |log| {
         let at = log.windows(record.len()).position(|found| found == record).unwrap();
         log[at..at + record.len()].fill(b'?');
     })
@@ -109,7 +109,7 @@ fn resume(folder: &Path) -> Result<SegmentStorage<SystemFolder>, StorageError> {
 
 #[test]
 fn corrupt_directory_of_an_earlier_build_is_kept_until_verification_is_requested() {
-    let sound = open(copied_from("tests/previous/three-writes", |_| ()).path()).unwrap().recover().unwrap();
+    let sound = open(copied_from("tests/released/three-writes", |_| ()).path()).unwrap().recover().unwrap();
     let folder = with_damaged(b"water");
     let mut storage = resume(folder.path()).unwrap();
     let found = storage.recover().unwrap();
@@ -121,7 +121,7 @@ fn corrupt_directory_of_an_earlier_build_is_kept_until_verification_is_requested
 
 #[test]
 fn damaged_records_of_an_earlier_build_are_found_and_repaired() {
-    let copy = copied_from("tests/previous/three-writes", |_| ());
+    let copy = copied_from("tests/released/three-writes", |_| ());
     let folder = with_damaged(b"water");
     let mut sound = open(copy.path()).unwrap();
     let mut storage = resume(folder.path()).unwrap();
