@@ -35,7 +35,7 @@ pub struct MachineStatus {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the state machines of node {node} and node {leader} have diverged {}: node {node} supports {}, node {leader} supports {}, and version {version} is active",
-    place(*.after, *.until), versions(*.supports), versions(*.leader_supports)
+    index_range(*.after, *.until), versions(*.supports), versions(*.leader_supports)
 )]
 #[non_exhaustive]
 #[doc(alias = "Divergence")]
@@ -56,7 +56,7 @@ pub struct Difference {
     pub until: LogIndex,
 }
 
-fn place(after: Option<LogIndex>, until: LogIndex) -> String {
+fn index_range(after: Option<LogIndex>, until: LogIndex) -> String {
     match after {
         Some(after) => format!("between index {after} and {until}"),
         None => format!("up to index {until}"),

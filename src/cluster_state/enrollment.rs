@@ -276,26 +276,26 @@ impl Enrollment {
             Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
             Change::Create { .. } | Change::Tick => Ok(true),
             Change::Revoke(id) => {
-                let named = self.tokens.iter().filter(|(key, _)| token_id(key) == *id);
-                named
+                let matching = self.tokens.iter().filter(|(key, _)| token_id(key) == *id);
+                matching
                     .map(|(_, token)| !token.is_revoked)
                     .max()
                     .ok_or_else(|| JoinRefusal::Unknown(shown_id(id)))
             }
-            Change::Admit(node, newcomer)
-                if Some(*node) <= self.last || self.admission_of(newcomer).is_some() =>
+            Change::Admit(node, joiner)
+                if Some(*node) <= self.last || self.admission_of(joiner).is_some() =>
             {
                 Ok(false)
             }
-            Change::Admit(_, newcomer) => self.check_token(now, &newcomer.token).map(|()| true),
+            Change::Admit(_, joiner) => self.check_token(now, &joiner.token).map(|()| true),
             Change::Certify(node, _) => {
-                Ok(self.admissions.get(node).is_some_and(|open| open.certificate.is_none()))
+                Ok(self.admissions.get(node).is_some_and(|admission| admission.certificate.is_none()))
             }
             Change::Close(node) => Ok(self.admissions.contains_key(node)),
-            Change::Amend(node, newcomer) => Ok(self
+            Change::Amend(node, joiner) => Ok(self
                 .admissions
                 .get(node)
-                .is_some_and(|open| open.newcomer != *newcomer || open.expires_soon(now))),
+                .is_some_and(|admission| admission.newcomer != *joiner || admission.expires_soon(now))),
         }
     }
 
@@ -313,7 +313,7 @@ impl Enrollment {
 
     pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
         self.tokens.retain(|_, token| now < token.expires.saturating_add(DAY));
-        self.admissions.retain(|_, open| now < open.expires);
+        self.admissions.retain(|_, admission| now < admission.expires);
         if self.is_needed(now, change) != Ok(true) {
             return;
         }
@@ -328,28 +328,30 @@ impl Enrollment {
                 for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
                     token.is_revoked = true;
                     token.expires = now;
-                    self.admissions
-                        .retain(|_, open| open.newcomer.token != *key || open.certificate.is_some());
+                    self.admissions.retain(|_, admission| {
+                        admission.newcomer.token != *key || admission.certificate.is_some()
+                    });
                 }
             }
-            Change::Admit(node, newcomer) => {
-                let token = self.tokens.get_mut(&newcomer.token).expect("`is_needed` has found the token");
+            Change::Admit(node, joiner) => {
+                let token = self.tokens.get_mut(&joiner.token).expect("`is_needed` has found the token");
                 token.uses_left -= 1;
                 token.admitted.push(node);
                 let authority = token.authority;
                 let expires = now.saturating_add(DAY);
-                self.admissions.insert(node, Admission { newcomer, authority, certificate: None, expires });
+                self.admissions
+                    .insert(node, Admission { newcomer: joiner, authority, certificate: None, expires });
                 self.last = Some(node);
             }
             Change::Certify(node, certificate) => {
-                self.admissions.entry(node).and_modify(|open| open.certificate = Some(certificate));
+                self.admissions.entry(node).and_modify(|admission| admission.certificate = Some(certificate));
             }
             Change::Close(node) => drop(self.admissions.remove(&node)),
             Change::Tick => {}
-            Change::Amend(node, newcomer) => {
-                let amend = |open: &mut Admission| {
-                    open.newcomer = newcomer;
-                    open.expires = now.saturating_add(DAY);
+            Change::Amend(node, joiner) => {
+                let amend = |admission: &mut Admission| {
+                    admission.newcomer = joiner;
+                    admission.expires = now.saturating_add(DAY);
                 };
                 self.admissions.entry(node).and_modify(amend);
             }
@@ -361,8 +363,8 @@ impl Enrollment {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
 
-    pub(crate) fn admission_of(&self, newcomer: &JoiningNode) -> Option<(&NodeId, &Admission)> {
-        self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
+    pub(crate) fn admission_of(&self, joiner: &JoiningNode) -> Option<(&NodeId, &Admission)> {
+        self.admissions.iter().find(|(_, admission)| admission.newcomer.key == joiner.key)
     }
 
     /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its

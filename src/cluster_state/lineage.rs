@@ -190,7 +190,7 @@ impl Coexistence {
 
 impl Descent {
     /// Returns the descent that a cluster gains with the entry at `index`. Only the index tells of an earlier loss.
-    pub(super) fn gained_at(index: LogIndex) -> Descent {
+    pub(super) fn starting_at(index: LogIndex) -> Descent {
         let seconds = seconds_of_leap(index);
         Descent {
             generation: Generation { seconds: seconds.unwrap_or_default(), nonce: 0 },

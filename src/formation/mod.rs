@@ -64,7 +64,7 @@
 //! state. `node/membership/join/mod.rs` explains how a cluster admits a node that is `Joining`.
 
 mod refusal;
-mod standing;
+mod state;
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -79,8 +79,8 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 pub use self::refusal::Refusal;
-pub use self::standing::Founding;
-pub use self::standing::{FormationState, VoterSet};
+pub use self::state::Founding;
+pub use self::state::{FormationState, VoterSet};
 
 /// How long a fresh node waits to be contacted by an existing cluster before it bootstraps a new one.
 ///
@@ -203,12 +203,12 @@ pub struct Formation {
     address: PeerName,
     peers: BTreeSet<PeerName>,
     /// Current state, which is durable.
-    standing: FormationState,
+    state: FormationState,
     /// Next state, which is being written to disk.
     recording: Option<FormationState>,
     identified: SortedMap<PeerName, NodeId>,
     /// Last report of each identified peer: its state, and the voters according to its list of peers.
-    heard: SortedMap<NodeId, (FormationState, Option<VoterSet>)>,
+    reports: SortedMap<NodeId, (FormationState, Option<VoterSet>)>,
     /// Member of a cluster that is not a listed peer, and the founding nodes of its cluster. It contacted this node, so
     /// it knows it from before.
     claimed_by: Option<(NodeId, VoterSet)>,
@@ -226,15 +226,15 @@ pub struct Formation {
     pauses_left: u8,
     refusal: Option<Refusal>,
     now: Instant,
-    greet_at: Instant,
+    next_greeting_at: Instant,
     greeting_interval: Duration,
-    jitter: Stream,
-    tokens: Stream,
+    jitter_rng: Stream,
+    token_rng: Stream,
     outputs: VecDeque<Output>,
 }
 
 impl Formation {
-    /// Starts the protocol from the persisted state `standing`.
+    /// Starts the protocol from the persisted `state`.
     ///
     /// `address` is the address that this node advertises. `peers` are the addresses of all other founding nodes, or of
     /// some members of an existing cluster.
@@ -243,7 +243,7 @@ impl Formation {
         id: NodeId,
         address: PeerName,
         peers: BTreeSet<PeerName>,
-        standing: FormationState,
+        state: FormationState,
         seed: Seed,
         now: Instant,
     ) -> Formation {
@@ -251,10 +251,10 @@ impl Formation {
             id,
             address,
             peers,
-            standing,
+            state,
             recording: None,
             identified: SortedMap::new(),
-            heard: SortedMap::new(),
+            reports: SortedMap::new(),
             claimed_by: None,
             addressed_by: None,
             own_address: OwnAddress::Assumed,
@@ -265,21 +265,21 @@ impl Formation {
             pauses_left: 0,
             refusal: None,
             now,
-            greet_at: now,
+            next_greeting_at: now,
             greeting_interval: GREETING_BACKOFF.min,
-            jitter: seed.stream("formation greeting", 0),
-            tokens: seed.stream("formation token", 0),
+            jitter_rng: seed.stream("formation greeting", 0),
+            token_rng: seed.stream("formation token", 0),
             outputs: VecDeque::new(),
         };
         formation.advance();
-        formation.remember_refusal();
+        formation.repeat_earlier_refusal();
         formation
     }
 
     /// Reports again why the node cannot form a cluster, if an earlier process was rejected because its disk was
     /// empty.
-    fn remember_refusal(&mut self) {
-        if let FormationState::Joining { cluster: theirs, repairs: false, .. } = &self.standing
+    fn repeat_earlier_refusal(&mut self) {
+        if let FormationState::Joining { cluster: theirs, repairs: false, .. } = &self.state
             && theirs.contains(self.id)
         {
             self.refuse(Refusal::WasWiped { theirs: theirs.clone() });
@@ -308,7 +308,7 @@ impl Formation {
     #[must_use]
     pub fn proving_address(mut self, cache_time: Duration) -> Formation {
         self.cache_time = cache_time;
-        if self.peers.is_empty() && self.standing == FormationState::Fresh {
+        if self.peers.is_empty() && self.state == FormationState::Fresh {
             self.own_address = OwnAddress::Unproved { has_failed: false };
         }
         self
@@ -317,12 +317,12 @@ impl Formation {
     /// Returns whether the driver must dial this node's own address to verify it.
     #[must_use]
     pub fn proves_address(&self) -> bool {
-        matches!(self.own_address, OwnAddress::Unproved { .. }) && self.standing == FormationState::Fresh
+        matches!(self.own_address, OwnAddress::Unproved { .. }) && self.state == FormationState::Fresh
     }
 
     /// Reports that an attempt to connect to `name` failed.
     pub fn note_unreached(&mut self, now: Instant, name: &PeerName) {
-        self.note_time(now);
+        self.set_time(now);
         if self.proves_address() && *name == self.address {
             self.own_address = OwnAddress::Unproved { has_failed: true };
             self.advance();
@@ -331,8 +331,8 @@ impl Formation {
 
     /// Reports that `from` sent a message that is meant for cluster members, and so considers this node a member.
     pub fn note_member(&mut self, now: Instant, from: NodeId) {
-        self.note_time(now);
-        if self.standing == FormationState::Fresh {
+        self.set_time(now);
+        if self.state == FormationState::Fresh {
             self.addressed_by = Some(from);
             self.listens_until = self.listens_until.max(now + self.listening_time);
             self.advance();
@@ -361,18 +361,18 @@ impl Formation {
     }
 
     fn is_listening(&self) -> bool {
-        self.standing == FormationState::Fresh && self.recording.is_none() && self.now < self.listens_until
+        self.state == FormationState::Fresh && self.recording.is_none() && self.now < self.listens_until
     }
 
     /// Returns the persisted bootstrap state.
     #[must_use]
     pub fn standing(&self) -> &FormationState {
-        &self.standing
+        &self.state
     }
 
     /// Returns whether the node may still become a founder of a new cluster.
     pub(crate) fn is_founding(&self) -> bool {
-        self.standing.is_founding()
+        self.state.is_founding()
     }
 
     /// Returns why the node cannot bootstrap or join a cluster, if anything prevents it.
@@ -390,7 +390,7 @@ impl Formation {
         assert!(self.identified.keys().all(|name| self.peers.contains(name)), "only listed peers count");
         if let Some(recording) = &self.recording {
             assert_ne!(recording, &FormationState::Fresh, "a pledge is never taken back");
-            let stays = self.standing.cluster().is_none() || *recording == FormationState::Removed;
+            let stays = self.state.cluster().is_none() || *recording == FormationState::Removed;
             assert!(stays, "a cluster is left only for good");
         }
     }
@@ -403,7 +403,7 @@ impl Formation {
         match self.assess() {
             Ok(Some(next)) => self.record(next),
             // The reason for a rejection remains until the cluster sends another one.
-            Ok(None) if matches!(self.standing, FormationState::Joining { .. }) => {}
+            Ok(None) if matches!(self.state, FormationState::Joining { .. }) => {}
             Ok(None) => self.refusal = None,
             Err(refusal) => {
                 if let Refusal::DiskWiped { theirs, .. } = &refusal {
@@ -411,7 +411,7 @@ impl Formation {
                     // connection to the first. The leader rejects a joining node that has a member's ID and another
                     // disk.
                     let cluster = theirs.clone();
-                    let token = self.draw_token();
+                    let token = self.random_token();
                     self.record(FormationState::Joining { cluster, token, repairs: false });
                 }
                 self.refuse(refusal);
@@ -434,20 +434,20 @@ impl Formation {
 
     /// Applies the rules: returns the next state, or `None` if the node has to wait.
     fn assess(&mut self) -> Result<Option<FormationState>, Refusal> {
-        if self.standing.cluster().is_some()
-            || matches!(self.standing, FormationState::Joining { .. } | FormationState::Removed)
+        if self.state.cluster().is_some()
+            || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
         {
             return Ok(None);
         }
         // A flaw in the list of peers prevents a bootstrap, but not a join: the name of a lost member may lead to its successor.
-        let founders = self.founders();
-        match (&self.standing, founders) {
+        let initial_voters = self.initial_voters();
+        match (&self.state, initial_voters) {
             (FormationState::Damaged, _) => {
                 let cluster = self.cluster_of_peers().map(|(_, cluster)| cluster);
                 let cluster = cluster.ok_or(Refusal::Damaged)?;
-                Ok(Some(FormationState::Joining { cluster, token: self.draw_token(), repairs: true }))
+                Ok(Some(FormationState::Joining { cluster, token: self.random_token(), repairs: true }))
             }
-            (FormationState::Fresh, founders) => {
+            (FormationState::Fresh, initial_voters) => {
                 if let Some((peer, cluster)) = self.cluster_of_peers() {
                     // The cluster has formed, so each of its founding nodes once had a durable pledge. This node has
                     // none.
@@ -456,12 +456,14 @@ impl Formation {
                     }
                     return Ok(Some(FormationState::Joining {
                         cluster,
-                        token: self.draw_token(),
+                        token: self.random_token(),
                         repairs: false,
                     }));
                 }
-                let Some(founders) = founders?.filter(|_| self.may_pledge) else { return Ok(None) };
-                let agreed = self.all_list_same_voters(&founders)?;
+                let Some(initial_voters) = initial_voters?.filter(|_| self.may_pledge) else {
+                    return Ok(None);
+                };
+                let agreed = self.all_list_same_voters(&initial_voters)?;
                 if self.now < self.listens_until {
                     return self.addressed_by.map_or(Ok(None), |peer| Err(Refusal::KnownAsMember { peer }));
                 }
@@ -472,7 +474,7 @@ impl Formation {
                         return Err(Refusal::NotAtItsAddress { address: self.address.clone() });
                     }
                 }
-                Ok(agreed.then_some(FormationState::Pledged(founders)))
+                Ok(agreed.then_some(FormationState::Pledged(initial_voters)))
             }
             (FormationState::Pledged(_), Err(refusal)) => Err(refusal),
             (FormationState::Pledged(pledged), Ok(Some(found))) if *pledged != found => {
@@ -492,7 +494,7 @@ impl Formation {
     }
 
     /// Returns the voters according to the list of peers; `None` until all of them are identified.
-    fn founders(&self) -> Result<Option<VoterSet>, Refusal> {
+    fn initial_voters(&self) -> Result<Option<VoterSet>, Refusal> {
         let mut names: SortedMap<NodeId, &PeerName> = SortedMap::new();
         for (name, node) in &self.identified {
             if *node == self.id {
@@ -515,20 +517,20 @@ impl Formation {
     /// Returns a peer that belongs to a cluster, and the founding nodes of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
     fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
-        let mut peers = self.heard.iter();
+        let mut peers = self.reports.iter();
         let listed = peers.find_map(|(peer, (standing, _))| Some((*peer, standing.cluster()?.clone())));
         listed.or_else(|| self.claimed_by.clone())
     }
 
     /// Draws the token that identifies this disk. It is never 0, which is the founding nodes' token.
-    fn draw_token(&mut self) -> Token {
-        Token::new(self.tokens.draw() | 1)
+    fn random_token(&mut self) -> Token {
+        Token::new(self.token_rng.draw() | 1)
     }
 
     /// Checks that all other founding nodes list the same voters, or have pledged to them.
     fn all_list_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut agreed = BTreeSet::from([self.id]);
-        for (peer, (standing, names)) in &self.heard {
+        for (peer, (standing, names)) in &self.reports {
             let theirs = match standing {
                 FormationState::Pledged(theirs) => Some(theirs),
                 FormationState::Fresh => names.as_ref(),
@@ -558,7 +560,7 @@ impl Formation {
     /// cluster.
     fn all_pledged_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut pledged = BTreeSet::from([self.id]);
-        for (peer, (standing, _)) in &self.heard {
+        for (peer, (standing, _)) in &self.reports {
             match standing {
                 FormationState::Formed(theirs) | FormationState::Joined { cluster: theirs, .. }
                     if theirs == ours =>
@@ -585,58 +587,54 @@ impl Formation {
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
-        let said = match message {
+        let report = match message {
             Message::Greeting { standing, names, .. } => {
-                let answer = Message::Answer { standing: self.standing.clone(), names: self.names() };
+                let answer = Message::Answer { standing: self.state.clone(), names: self.names() };
                 self.outputs.push_back(Output::Send { to: Addressee::Node(from), message: answer });
                 (standing, names)
             }
             Message::Answer { standing, names } => (standing, names),
         };
-        // Only listed peers take part in founding a cluster, so their list limits the size of `heard`.
+        // Only listed peers take part in founding a cluster, so their list limits the size of `reports`.
         if self.identified.values().any(|node| *node == from) {
-            self.heard.insert(from, said);
-        } else if let Some(cluster) = said.0.cluster() {
+            self.reports.insert(from, report);
+        } else if let Some(cluster) = report.0.cluster() {
             self.claimed_by = Some((from, cluster.clone()));
         }
     }
 
     fn names(&self) -> Option<VoterSet> {
-        self.founders().ok().flatten().filter(|_| self.may_pledge)
+        self.initial_voters().ok().flatten().filter(|_| self.may_pledge)
     }
 
     /// Returns the message that tells a peer this node's state, and asks for the peer's.
     pub(crate) fn greeting(&self) -> Message {
-        Message::Greeting {
-            standing: self.standing.clone(),
-            names: self.names(),
-            address: self.address.clone(),
-        }
+        Message::Greeting { standing: self.state.clone(), names: self.names(), address: self.address.clone() }
     }
 
-    fn greet(&mut self, name: PeerName) {
+    fn send_greeting(&mut self, name: PeerName) {
         let message = self.greeting();
         self.outputs.push_back(Output::Send { to: Addressee::Address(name), message });
     }
 
-    fn greet_all(&mut self) {
+    fn send_greetings(&mut self) {
         for name in self.peers.clone() {
-            self.greet(name);
+            self.send_greeting(name);
         }
-        self.greet_at = self.now + with_jitter(self.greeting_interval, &mut self.jitter);
+        self.next_greeting_at = self.now + with_jitter(self.greeting_interval, &mut self.jitter_rng);
         self.greeting_interval = GREETING_BACKOFF.after(self.greeting_interval);
     }
 
     /// Returns the time of the next greeting to the listed peers; `None` if this node no longer needs them.
-    fn greets_at(&self) -> Option<Instant> {
-        let is_done = self.standing.cluster().is_some()
-            || matches!(self.standing, FormationState::Joining { .. } | FormationState::Removed)
+    fn greeting_deadline(&self) -> Option<Instant> {
+        let is_done = self.state.cluster().is_some()
+            || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
             || self.peers.is_empty();
-        if is_done { None } else { Some(self.greet_at) }
+        if is_done { None } else { Some(self.next_greeting_at) }
     }
 
     /// Notes which node answers at the own address.
-    fn note_own_address(&mut self, node: NodeId) {
+    fn on_own_address_identified(&mut self, node: NodeId) {
         if node != self.id {
             self.own_address = OwnAddress::Unproved { has_failed: true };
             return;
@@ -647,7 +645,7 @@ impl Formation {
         self.own_address = OwnAddress::Proved;
     }
 
-    fn note_time(&mut self, now: Instant) {
+    fn set_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         self.now = now;
     }
@@ -658,26 +656,25 @@ impl Machine for Formation {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        self.note_time(now);
+        self.set_time(now);
         match input {
             Input::Identified { name, node } => {
-                if self.standing.cluster().is_some() && node != self.id {
+                if self.state.cluster().is_some() && node != self.id {
                     // The node at this address may have lost its disk, or belong to another cluster.
-                    self.greet(name.clone());
+                    self.send_greeting(name.clone());
                 }
                 if self.proves_address() && name == self.address {
-                    self.note_own_address(node);
+                    self.on_own_address_identified(node);
                 }
                 if self.peers.contains(&name) {
                     self.identified.insert(name, node);
                     self.greeting_interval = GREETING_BACKOFF.min;
-                    self.greet_at = self.greet_at.min(now);
+                    self.next_greeting_at = self.next_greeting_at.min(now);
                 }
             }
             Input::Message { from, message } => self.handle_message(from, message),
             Input::TakenIn => {
-                if let (None, FormationState::Joining { cluster, token, .. }) =
-                    (&self.recording, &self.standing)
+                if let (None, FormationState::Joining { cluster, token, .. }) = (&self.recording, &self.state)
                 {
                     let cluster = cluster.clone();
                     let token = *token;
@@ -685,22 +682,22 @@ impl Machine for Formation {
                 }
             }
             Input::PutOut => {
-                if self.recording.is_none() && self.standing.cluster().is_some() {
+                if self.recording.is_none() && self.state.cluster().is_some() {
                     self.record(FormationState::Removed);
                 }
             }
             Input::Refused(refusal) => {
-                let says_less = matches!(refusal, Refusal::OtherDisk { .. })
+                let is_less_specific = matches!(refusal, Refusal::OtherDisk { .. })
                     && matches!(self.refusal, Some(Refusal::DiskWiped { .. }));
-                if matches!(self.standing, FormationState::Joining { .. }) && !says_less {
+                if matches!(self.state, FormationState::Joining { .. }) && !is_less_specific {
                     self.refuse(refusal);
                 }
             }
             Input::Recorded => {
                 if let Some(recorded) = self.recording.take() {
-                    self.standing = recorded;
+                    self.state = recorded;
                     self.greeting_interval = GREETING_BACKOFF.min;
-                    self.greet_at = self.greet_at.min(now);
+                    self.next_greeting_at = self.next_greeting_at.min(now);
                 }
             }
         }
@@ -708,9 +705,9 @@ impl Machine for Formation {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.note_time(now);
-        if self.greets_at().is_some_and(|at| at <= now) {
-            self.greet_all();
+        self.set_time(now);
+        if self.greeting_deadline().is_some_and(|at| at <= now) {
+            self.send_greetings();
         }
         if self.listens_until <= now {
             self.advance();
@@ -722,8 +719,8 @@ impl Machine for Formation {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let listens = self.is_listening();
-        self.greets_at().into_iter().chain(listens.then_some(self.listens_until)).min()
+        let is_listening = self.is_listening();
+        self.greeting_deadline().into_iter().chain(is_listening.then_some(self.listens_until)).min()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::standing::VoterSet;
+use super::state::VoterSet;
 use crate::base::id::{NodeId, PeerName};
 
 /// The reason why a node currently cannot bootstrap or join a cluster.
@@ -103,7 +103,7 @@ pub enum Refusal {
     },
     /// Two clusters have the same name and certificate authority (split brain). The younger one rejects writes.
     #[error(
-        "there are two clusters with this name (split brain): node {peer} belongs to the other one, bootstrapped by {theirs}{}; keep one cluster, stop the nodes of the other, empty their data directories, and let them join under new ids", which_gives_way(.is_older)
+        "there are two clusters with this name (split brain): node {peer} belongs to the other one, bootstrapped by {theirs}{}; keep one cluster, stop the nodes of the other, empty their data directories, and let them join under new ids", describe_age(.is_older)
     )]
     TwoClusters {
         /// ID of a member of the other cluster.
@@ -132,7 +132,7 @@ pub enum Refusal {
     },
 }
 
-fn which_gives_way(is_older: &Option<bool>) -> &'static str {
+fn describe_age(is_older: &Option<bool>) -> &'static str {
     match is_older {
         Some(true) => ", which is older, so this one accepts no writes",
         Some(false) => ", which is younger and accepts no writes",

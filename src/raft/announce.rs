@@ -37,7 +37,7 @@ impl Announcement {
         }
     }
 
-    pub(super) fn has_informed_none(&self) -> bool {
+    pub(super) fn is_unannounced(&self) -> bool {
         !matches!(self, Announcement::Committed { informed: Some(informed), .. } if !informed.is_empty())
     }
 
@@ -65,10 +65,10 @@ impl Announcement {
     pub(super) fn send(&mut self, raft: &mut raft::Raft<Log>) -> bool {
         let Announcement::Committed { informed: Some(informed), .. } = self else { return false };
         let commit = raft.raft_log.committed;
-        let complete =
+        let caught_up =
             raft.prs().iter().filter(|(node, progress)| **node != raft.id && progress.matched == commit);
         let uninformed: Vec<u64> =
-            complete.map(|(node, _)| *node).filter(|node| informed.insert(*node)).collect();
+            caught_up.map(|(node, _)| *node).filter(|node| informed.insert(*node)).collect();
         for to in uninformed.iter().copied() {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);

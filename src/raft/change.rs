@@ -121,8 +121,8 @@ impl Raft {
 
     /// Ends a joint membership, if this node leads and no other change is in progress.
     pub(super) fn leave_joint(&mut self) {
-        let leads = self.raw.raft.state == StateRole::Leader;
-        if leads && self.membership().is_joint() && self.check_change(&Change::Leave).is_ok() {
+        let is_leader = self.raw.raft.state == StateRole::Leader;
+        if is_leader && self.membership().is_joint() && self.check_change(&Change::Leave).is_ok() {
             // raft-rs drops it while leadership is being transferred. The next call tries again.
             let _ = self.append_change(&Change::Leave);
         }
@@ -130,7 +130,7 @@ impl Raft {
 
     /// Applies the changes of the membership up to `index`, which the state machine has reached.
     pub(super) fn handle_applied(&mut self, index: LogIndex) {
-        while let Some((at, change)) = self.unapplied.pop_front_if(|(at, _)| at.index <= index) {
+        while let Some((at, change)) = self.unapplied_changes.pop_front_if(|(at, _)| at.index <= index) {
             self.apply_change(at, &change);
         }
         self.raw.advance_apply_to(index.value());
@@ -140,12 +140,12 @@ impl Raft {
         // An invalid change is invalid on all nodes, and changes nothing on any of them.
         let Ok(membership) = self.membership().after(change, at.term) else { return };
         self.raw.apply_conf_change(&change.to_raft()).expect("it was judged by the same rules");
-        let leads = self.raw.raft.state == StateRole::Leader;
-        if leads && !membership.is_voter(self.id()) {
+        let is_leader = self.raw.raft.state == StateRole::Leader;
+        if is_leader && !membership.is_voter(self.id()) {
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
-        self.raw.mut_store().note_membership(membership.clone());
+        self.raw.mut_store().set_membership(membership.clone());
         self.outputs.push_back(Output::Membership(membership));
     }
 
@@ -161,10 +161,10 @@ impl Raft {
     /// Until the transfer times out, the leader appends nothing and asks no other voter, because two voters that
     /// were asked would depose each other.
     pub(super) fn handle_hand_over(&mut self, to: NodeId) {
-        let leads = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
-        if leads && to != self.id() && self.membership().is_voter(to) {
+        let is_leader = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
+        if is_leader && to != self.id() && self.membership().is_voter(to) {
             self.raw.transfer_leader(to.value());
-            self.clock.note_transfer();
+            self.clock.on_transfer_start();
         }
     }
 

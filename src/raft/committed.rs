@@ -5,7 +5,7 @@ use super::message::Entry;
 use crate::base::id::LogIndex;
 
 /// Maximum number of entries that are taken at a time.
-const TAKEN_MAX: usize = 16 * 1024;
+const BATCH_ENTRIES_MAX: usize = 16 * 1024;
 
 /// Committed entries that are still to be read.
 pub(crate) struct CommittedEntries {
@@ -18,8 +18,8 @@ impl CommittedEntries {
     /// Copies the entries after `index`, unless the log lacks some of them.
     pub(super) fn after(log: &Log, index: LogIndex, commit: LogIndex) -> Option<CommittedEntries> {
         let last = commit.min(LogIndex::new(log.last()));
-        let is_whole = log.start().index <= index && index <= last;
-        is_whole.then(|| CommittedEntries { log: log.clone(), next: index.next(), last })
+        let has_all_entries = log.start().index <= index && index <= last;
+        has_all_entries.then(|| CommittedEntries { log: log.clone(), next: index.next(), last })
     }
 
     pub(crate) fn last(&self) -> LogIndex {
@@ -28,7 +28,7 @@ impl CommittedEntries {
 
     /// Takes the next entries, up to about `bytes` bytes. Returns `None` at the end.
     pub(crate) fn take(&mut self, bytes: usize) -> Option<Vec<Entry>> {
-        let entries = self.log.read(self.next, self.last, TAKEN_MAX, bytes);
+        let entries = self.log.read(self.next, self.last, BATCH_ENTRIES_MAX, bytes);
         self.next = entries.last()?.at.index.next();
         Some(entries)
     }

@@ -50,18 +50,18 @@ const SYNC_TIMEOUTS_MAX: u64 = 2;
 /// State of an [`ElectionClock`], without the state in raft-rs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct ClockImage {
-    stream: Stream,
-    range: Range<u64>,
+    rng: Stream,
+    timeout_range: Range<u64>,
     timeout: usize,
     ticked_until: Instant,
-    sync: BallotSync,
+    vote_sync: VoteSync,
     transfer_began: Instant,
     round: HeartbeatRound,
 }
 
 /// The last write of a term or a vote.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-struct BallotSync {
+struct VoteSync {
     /// Its start, while it is not durable.
     began: Option<Instant>,
     /// Time until which its election may still succeed.
@@ -71,11 +71,19 @@ struct BallotSync {
 impl ClockImage {
     /// Restores the clock. `raw` must have the same term, role and leader as when the image was taken.
     pub(super) fn restore(self, raw: &mut RawNode<Log>) -> ElectionClock {
-        let ClockImage { stream, range, timeout, ticked_until, sync, transfer_began, round } = self;
-        let drawn_for = standing(raw);
-        let mut clock =
-            ElectionClock { stream, range, timeout, drawn_for, ticked_until, sync, transfer_began, round };
-        clock.settle(raw);
+        let ClockImage { rng, timeout_range, timeout, ticked_until, vote_sync, transfer_began, round } = self;
+        let timeout_chosen_for = soft_state(raw);
+        let mut clock = ElectionClock {
+            rng,
+            timeout_range,
+            timeout,
+            timeout_chosen_for,
+            ticked_until,
+            vote_sync,
+            transfer_began,
+            round,
+        };
+        clock.override_timeout(raw);
         clock
     }
 }
@@ -83,81 +91,85 @@ impl ClockImage {
 /// Controls the ticks and the election timeout of raft-rs.
 #[derive(Debug)]
 pub(super) struct ElectionClock {
-    stream: Stream,
+    rng: Stream,
     /// Range of election timeouts, in ticks.
-    range: Range<u64>,
+    timeout_range: Range<u64>,
     /// Current election timeout, in ticks.
     timeout: usize,
     /// Term, role and leader for which the timeout was drawn.
-    drawn_for: (u64, StateRole, u64),
+    timeout_chosen_for: (u64, StateRole, u64),
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
-    sync: BallotSync,
+    vote_sync: VoteSync,
     /// Time of the tick before the last leadership transfer.
     transfer_began: Instant,
     pub(super) round: HeartbeatRound,
 }
 
 impl ElectionClock {
-    /// Starts the clock. `range` is in ticks.
+    /// Starts the clock. `timeout_range` is in ticks.
     pub(super) fn start(
         seed: Seed,
-        range: Range<u64>,
+        timeout_range: Range<u64>,
         now: Instant,
         raw: &mut RawNode<Log>,
     ) -> ElectionClock {
-        let stream = seed.stream("raft election timeout", 0);
-        let drawn_for = standing(raw);
+        let rng = seed.stream("raft election timeout", 0);
+        let timeout_chosen_for = soft_state(raw);
         let mut clock = ElectionClock {
-            stream,
-            range,
+            rng,
+            timeout_range,
             timeout: 0,
-            drawn_for,
+            timeout_chosen_for,
             ticked_until: now,
-            sync: BallotSync::default(),
+            vote_sync: VoteSync::default(),
             transfer_began: now,
             round: HeartbeatRound::default(),
         };
-        clock.draw(raw);
+        clock.choose_timeout(raw);
         clock
     }
 
     pub(super) fn image(&self) -> ClockImage {
-        let stream = self.stream.clone();
-        let range = self.range.clone();
+        let rng = self.rng.clone();
+        let timeout_range = self.timeout_range.clone();
         ClockImage {
-            stream,
-            range,
+            rng,
+            timeout_range,
             timeout: self.timeout,
             ticked_until: self.ticked_until,
-            sync: self.sync,
+            vote_sync: self.vote_sync,
             transfer_began: self.transfer_began,
             round: self.round.clone(),
         }
     }
 
     /// Records that a new term or vote is being written.
-    pub(super) fn note_ballot(&mut self, now: Instant) {
-        self.sync.began.get_or_insert(now);
+    pub(super) fn on_vote_write(&mut self, now: Instant) {
+        self.vote_sync.began.get_or_insert(now);
     }
 
     /// Records that the term and the vote are durable. The random timeout spreads the waits of the nodes.
-    pub(super) fn note_ballot_is_durable(&mut self, now: Instant) {
-        let Some(began) = self.sync.began.take() else { return };
-        let twice = in_ticks(now.saturating_since(began)).min(self.range.end * SYNC_TIMEOUTS_MAX) * 2;
-        let drawn = to_u64(self.timeout).saturating_sub(self.range.start);
-        self.sync.awaited_until = now + ticks(twice + twice * drawn / (self.range.end - self.range.start));
+    pub(super) fn on_vote_durable(&mut self, now: Instant) {
+        let Some(began) = self.vote_sync.began.take() else { return };
+        let two_syncs =
+            in_ticks(now.saturating_since(began)).min(self.timeout_range.end * SYNC_TIMEOUTS_MAX) * 2;
+        let jitter = to_u64(self.timeout).saturating_sub(self.timeout_range.start);
+        self.vote_sync.awaited_until =
+            now + ticks(two_syncs + two_syncs * jitter / (self.timeout_range.end - self.timeout_range.start));
     }
 
     /// Checks whether an election may still be waiting for disks.
     pub(super) fn awaits_disks(&self, now: Instant, raw: &RawNode<Log>) -> bool {
-        let is_writing =
-            self.sync.began.is_some_and(|began| now < began + ticks(self.range.end * SYNC_TIMEOUTS_MAX));
-        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.sync.awaited_until)
+        let is_writing = self
+            .vote_sync
+            .began
+            .is_some_and(|began| now < began + ticks(self.timeout_range.end * SYNC_TIMEOUTS_MAX));
+        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.vote_sync.awaited_until)
     }
 
     /// Records that this leader begins to transfer its leadership.
-    pub(super) fn note_transfer(&mut self) {
+    pub(super) fn on_transfer_start(&mut self) {
         self.transfer_began = self.ticked_until;
     }
 
@@ -165,23 +177,26 @@ impl ElectionClock {
     fn campaigning_successor(&self, raw: &RawNode<Log>) -> Option<u64> {
         let successor = raw.raft.lead_transferee?;
         let progress = raw.raft.prs().get(successor)?;
-        let was_told = progress.matched == raw.raft.raft_log.last_index();
-        let limit =
-            if progress.recent_active { self.range.start * 2 } else { self.range.end * SYNC_TIMEOUTS_MAX };
-        (was_told && self.ticked_until < self.transfer_began + ticks(limit)).then_some(successor)
+        let is_caught_up = progress.matched == raw.raft.raft_log.last_index();
+        let limit = if progress.recent_active {
+            self.timeout_range.start * 2
+        } else {
+            self.timeout_range.end * SYNC_TIMEOUTS_MAX
+        };
+        (is_caught_up && self.ticked_until < self.transfer_began + ticks(limit)).then_some(successor)
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
     pub(super) fn settle(&mut self, raw: &mut RawNode<Log>) {
         if raw.raft.leader_id != raft::INVALID_ID {
-            self.sync = BallotSync::default();
+            self.vote_sync = VoteSync::default();
         }
-        if standing(raw) == self.drawn_for {
+        if soft_state(raw) == self.timeout_chosen_for {
             raw.raft.set_randomized_election_timeout(self.timeout);
         } else {
-            self.drawn_for = standing(raw);
+            self.timeout_chosen_for = soft_state(raw);
             self.round = HeartbeatRound::default();
-            self.draw(raw);
+            self.choose_timeout(raw);
         }
     }
 
@@ -191,8 +206,8 @@ impl ElectionClock {
             return;
         }
         let quiet = ticks_until_event(raw, &self.round).map_or(u64::MAX, |ticks| ticks - 1);
-        let payable = self.due_ticks(now).min(quiet);
-        for _ in 0..self.skip_pause(payable) {
+        let deliverable = self.due_ticks(now).min(quiet);
+        for _ in 0..self.drop_excess_ticks(deliverable) {
             self.tick(raw);
         }
     }
@@ -204,9 +219,9 @@ impl ElectionClock {
     /// heartbeat. It is also false while committed entries are still to be output, because raft-rs would copy them
     /// to search them for changes of the membership. Returns whether such a tick was skipped.
     pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) -> bool {
-        self.forgive_short_pause(now, raw);
+        self.discount_short_pause(now, raw);
         let mut has_skipped = false;
-        for _ in 0..self.skip_pause(self.due_ticks(now)) {
+        for _ in 0..self.drop_excess_ticks(self.due_ticks(now)) {
             let campaigns =
                 raw.raft.state != StateRole::Leader && ticks_until_event(raw, &self.round) == Some(1);
             if campaigns && !may_campaign {
@@ -216,7 +231,7 @@ impl ElectionClock {
             }
             self.tick(raw);
             if campaigns {
-                self.draw(raw);
+                self.choose_timeout(raw);
             }
         }
         has_skipped
@@ -236,16 +251,16 @@ impl ElectionClock {
     pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;
         raw.raft.become_follower(term, raft::INVALID_ID);
-        self.draw(raw);
+        self.choose_timeout(raw);
     }
 
     /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
-    fn forgive_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
+    fn discount_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
         let due = self.due_ticks(now);
         let heartbeat = to_u64(raw.raft.heartbeat_timeout() + self.round.delay(&raw.raft));
-        if raw.raft.state == StateRole::Leader && (heartbeat..self.range.end).contains(&due) {
+        if raw.raft.state == StateRole::Leader && (heartbeat..self.timeout_range.end).contains(&due) {
             self.ticked_until = self.ticked_until + ticks(due - heartbeat);
         }
     }
@@ -274,7 +289,7 @@ impl ElectionClock {
             return;
         }
         let is_postponed = self.round.delay(&raw.raft) > 0;
-        self.round.note_tick();
+        self.round.on_tick();
         // The check for a majority is never postponed.
         if is_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
             raw.raft.election_elapsed += 1;
@@ -292,10 +307,10 @@ impl ElectionClock {
     }
 
     /// Drops all `due_ticks` ticks except those of the longest timeout, and returns how many are left.
-    fn skip_pause(&mut self, due_ticks: u64) -> u64 {
-        let forgotten = due_ticks.saturating_sub(self.range.end);
-        self.ticked_until = self.ticked_until + ticks(forgotten);
-        due_ticks - forgotten
+    fn drop_excess_ticks(&mut self, due_ticks: u64) -> u64 {
+        let dropped = due_ticks.saturating_sub(self.timeout_range.end);
+        self.ticked_until = self.ticked_until + ticks(dropped);
+        due_ticks - dropped
     }
 
     fn due_ticks(&self, now: Instant) -> u64 {
@@ -303,8 +318,8 @@ impl ElectionClock {
         saturating_u64(due_ticks)
     }
 
-    fn draw(&mut self, raw: &mut RawNode<Log>) {
-        let timeout = self.stream.between(self.range.start, self.range.end);
+    fn choose_timeout(&mut self, raw: &mut RawNode<Log>) {
+        let timeout = self.rng.between(self.timeout_range.start, self.timeout_range.end);
         self.timeout = to_usize(timeout);
         raw.raft.set_randomized_election_timeout(self.timeout);
     }
@@ -319,14 +334,14 @@ fn ticks(count: u64) -> Duration {
     TICK.saturating_mul(saturating_u32(count))
 }
 
-fn standing(raw: &RawNode<Log>) -> (u64, StateRole, u64) {
+fn soft_state(raw: &RawNode<Log>) -> (u64, StateRole, u64) {
     (raw.raft.term, raw.raft.state, raw.raft.leader_id)
 }
 
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
 fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
-    let left = if raft.state == StateRole::Leader {
+    let remaining = if raft.state == StateRole::Leader {
         let to_heartbeat =
             raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.delay(raft);
         let to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
@@ -336,5 +351,5 @@ fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> 
     } else {
         return None;
     };
-    Some(to_u64(left).max(1))
+    Some(to_u64(remaining).max(1))
 }

@@ -19,11 +19,11 @@ use crate::base::effort;
 use crate::base::primitives::to_u64;
 
 /// Number of entries in a full chunk.
-const CHUNK: usize = 256;
+const CHUNK_ENTRIES: usize = 256;
 /// Number of chunks that are freed at a time.
-const FREED_AT_A_TIME: usize = 16;
+const FREED_CHUNKS_PER_STEP: usize = 16;
 /// Number of bytes after which no more are freed at a time.
-const FREED_BYTES_AT_A_TIME: u64 = 8 * 1024 * 1024;
+const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 /// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
 const REUSE_STEPS: u32 = 256;
 /// Maximum size of a chunk that is kept for reuse, in bytes.
@@ -40,7 +40,7 @@ pub(super) struct Entries {
     /// Memory that the entries take, in bytes.
     bytes: u64,
     /// Chunks of removed entries that are still to be freed.
-    waste: Vec<Arc<Chunk>>,
+    garbage: Vec<Arc<Chunk>>,
     /// Number of further steps for which they are kept for reuse.
     reuse_steps: u32,
 }
@@ -61,14 +61,14 @@ impl Chunk {
 const ENTRY_BYTES: usize = 96;
 
 /// Returns the memory that an entry takes, in bytes.
-pub(super) fn length_of(entry: &eraftpb::Entry) -> u64 {
+pub(super) fn size_of_entry(entry: &eraftpb::Entry) -> u64 {
     let length = entry.data.len() + entry.context.len() + ENTRY_BYTES;
     to_u64(length)
 }
 
 impl Clone for Entries {
     fn clone(&self) -> Entries {
-        let Entries { chunks, forgotten, bytes, waste: _, reuse_steps: _ } = self;
+        let Entries { chunks, forgotten, bytes, garbage: _, reuse_steps: _ } = self;
         Entries { chunks: chunks.clone(), forgotten: *forgotten, bytes: *bytes, ..Entries::default() }
     }
 }
@@ -82,13 +82,13 @@ impl PartialEq for Entries {
 impl Entries {
     pub(super) fn len(&self) -> usize {
         let last = self.chunks.back().map_or(0, |last| last.entries.len());
-        (self.chunks.len().saturating_sub(1) * CHUNK + last).saturating_sub(self.forgotten)
+        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.forgotten)
     }
 
-    pub(super) fn get(&self, at: usize) -> Option<&eraftpb::Entry> {
+    pub(super) fn get(&self, position: usize) -> Option<&eraftpb::Entry> {
         effort::spend(1);
-        let at = at + self.forgotten;
-        self.chunks.get(at / CHUNK)?.entries.get(at % CHUNK)
+        let position = position + self.forgotten;
+        self.chunks.get(position / CHUNK_ENTRIES)?.entries.get(position % CHUNK_ENTRIES)
     }
 
     pub(super) fn back(&self) -> Option<&eraftpb::Entry> {
@@ -97,7 +97,7 @@ impl Entries {
 
     /// Returns the entries from position `start` on.
     pub(super) fn from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
-        (start..).map_while(|at| self.get(at))
+        (start..).map_while(|position| self.get(position))
     }
 
     /// Returns the memory that the entries take, in bytes.
@@ -106,34 +106,35 @@ impl Entries {
     }
 
     /// Returns how many of the last `count` entries before position `end` fit into `bytes`.
-    pub(super) fn fitting(&self, end: usize, count: usize, bytes: u64) -> usize {
+    pub(super) fn count_fitting(&self, end: usize, count: usize, bytes: u64) -> usize {
         let first = end.saturating_sub(count);
         let mut start = end;
-        let mut left = bytes;
+        let mut remaining = bytes;
         while start > first {
             let last = start - 1 + self.forgotten;
-            let Some(chunk) = self.chunks.get(last / CHUNK) else { break };
-            let Some(entry) = chunk.entries.get(last % CHUNK) else { break };
+            let Some(chunk) = self.chunks.get(last / CHUNK_ENTRIES) else { break };
+            let Some(entry) = chunk.entries.get(last % CHUNK_ENTRIES) else { break };
             // A million entries would take too long one by one.
-            let length = last % CHUNK + 1;
-            let is_whole = length == chunk.entries.len() && length <= start - first && chunk.bytes <= left;
-            let (taken, bytes) = if is_whole { (length, chunk.bytes) } else { (1, length_of(entry)) };
-            let Some(rest) = left.checked_sub(bytes) else { break };
+            let length = last % CHUNK_ENTRIES + 1;
+            let takes_chunk =
+                length == chunk.entries.len() && length <= start - first && chunk.bytes <= remaining;
+            let (taken, bytes) = if takes_chunk { (length, chunk.bytes) } else { (1, size_of_entry(entry)) };
+            let Some(rest) = remaining.checked_sub(bytes) else { break };
             start -= taken;
-            left = rest;
+            remaining = rest;
         }
         let fitting = end - start;
         // A copy of this list may have other chunks, and must count as much work.
-        effort::spend(to_u64(fitting.min(2 * CHUNK) + fitting / CHUNK));
+        effort::spend(to_u64(fitting.min(2 * CHUNK_ENTRIES) + fitting / CHUNK_ENTRIES));
         fitting
     }
 
     pub(super) fn push(&mut self, entry: eraftpb::Entry) {
-        if self.chunks.back().is_none_or(|last| last.entries.len() == CHUNK) {
+        if self.chunks.back().is_none_or(|last| last.entries.len() == CHUNK_ENTRIES) {
             self.add_chunk();
         }
         let last = Arc::make_mut(self.chunks.back_mut().expect("there is room in the last one"));
-        let length = length_of(&entry);
+        let length = size_of_entry(&entry);
         last.bytes += length;
         self.bytes += length;
         last.entries.push(entry);
@@ -144,40 +145,40 @@ impl Entries {
         // Large entries would add far more memory than the chunks that they replace.
         self.reuse_steps =
             if self.chunks.back().is_some_and(|full| full.is_reusable()) { REUSE_STEPS } else { 0 };
-        let removed = self.waste.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
+        let removed = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
         let mut entries = removed.unwrap_or_default().entries;
         entries.clear();
-        entries.reserve_exact(CHUNK);
+        entries.reserve_exact(CHUNK_ENTRIES);
         self.chunks.push_back(Arc::new(Chunk { entries, bytes: 0 }));
     }
 
     /// Removes the first `count` entries.
-    pub(super) fn forget(&mut self, count: usize) {
+    pub(super) fn remove_prefix(&mut self, count: usize) {
         if count >= self.len() {
             return self.truncate(0);
         }
         let forgotten = self.forgotten + count;
-        let unread = self.chunks.drain(..forgotten / CHUNK);
-        self.waste.extend(unread.inspect(|chunk| self.bytes -= chunk.bytes));
-        self.forgotten = forgotten % CHUNK;
+        let removed = self.chunks.drain(..forgotten / CHUNK_ENTRIES);
+        self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
+        self.forgotten = forgotten % CHUNK_ENTRIES;
         // The removed entries of a chunk that is still needed stay, but without their content.
         let Some(first) = self.chunks.front_mut().filter(|_| self.forgotten > 0) else { return };
-        if first.bytes > FREED_BYTES_AT_A_TIME {
-            self.waste.push(Arc::clone(first));
+        if first.bytes > FREED_BYTES_PER_STEP {
+            self.garbage.push(Arc::clone(first));
         }
         let first = Arc::make_mut(first);
         for entry in first.entries.iter_mut().take(self.forgotten) {
-            let length = length_of(entry);
+            let length = size_of_entry(entry);
             drop((entry.take_data(), entry.take_context()));
-            first.bytes -= length - length_of(entry);
-            self.bytes -= length - length_of(entry);
+            first.bytes -= length - size_of_entry(entry);
+            self.bytes -= length - size_of_entry(entry);
         }
     }
 
     /// Keeps the first `length` entries.
     pub(super) fn truncate(&mut self, length: usize) {
         if length == 0 {
-            self.waste.extend(self.chunks.drain(..));
+            self.garbage.extend(self.chunks.drain(..));
             self.forgotten = 0;
             self.bytes = 0;
             return;
@@ -186,37 +187,38 @@ impl Entries {
             return;
         }
         let end = length + self.forgotten;
-        let unread = self.chunks.drain(end.div_ceil(CHUNK)..);
-        self.waste.extend(unread.inspect(|chunk| self.bytes -= chunk.bytes));
+        let removed = self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..);
+        self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
         if let Some(last) = self.chunks.back_mut() {
             let last = Arc::make_mut(last);
-            let cut: u64 = last.entries.drain((end - 1) % CHUNK + 1..).map(|entry| length_of(&entry)).sum();
-            last.bytes -= cut;
-            self.bytes -= cut;
+            let removed_bytes: u64 =
+                last.entries.drain((end - 1) % CHUNK_ENTRIES + 1..).map(|entry| size_of_entry(&entry)).sum();
+            last.bytes -= removed_bytes;
+            self.bytes -= removed_bytes;
         }
     }
 
     /// Frees the memory of some removed entries.
-    pub(super) fn free_some(&mut self) {
+    pub(super) fn free_garbage(&mut self) {
         self.reuse_steps = self.reuse_steps.saturating_sub(1);
         let is_reusable = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|chunk| chunk.is_reusable());
-        if self.reuse_steps > 0 && is_reusable(self.waste.last()) && is_reusable(self.chunks.back()) {
+        if self.reuse_steps > 0 && is_reusable(self.garbage.last()) && is_reusable(self.chunks.back()) {
             return;
         }
         let mut freed = 0;
-        for _ in 0..FREED_AT_A_TIME {
-            let Some(chunk) = self.waste.last_mut() else { break };
+        for _ in 0..FREED_CHUNKS_PER_STEP {
+            let Some(chunk) = self.garbage.last_mut() else { break };
             // A chunk that an image shares is freed with the image.
             while let Some(entry) = Arc::get_mut(chunk).and_then(|chunk| chunk.entries.pop()) {
-                freed += length_of(&entry);
-                if freed >= FREED_BYTES_AT_A_TIME {
+                freed += size_of_entry(&entry);
+                if freed >= FREED_BYTES_PER_STEP {
                     return;
                 }
             }
-            self.waste.pop();
+            self.garbage.pop();
         }
-        if self.waste.is_empty() {
-            self.waste = Vec::new();
+        if self.garbage.is_empty() {
+            self.garbage = Vec::new();
         }
     }
 }
@@ -261,11 +263,11 @@ mod tests {
 
     fn acts() -> impl Strategy<Value = Vec<Operation>> {
         let act = prop_oneof![
-            (0..3 * CHUNK).prop_map(Operation::Push),
-            (0..2 * CHUNK).prop_map(Operation::Forget),
-            (0..4 * CHUNK).prop_map(Operation::Truncate),
+            (0..3 * CHUNK_ENTRIES).prop_map(Operation::Push),
+            (0..2 * CHUNK_ENTRIES).prop_map(Operation::Forget),
+            (0..4 * CHUNK_ENTRIES).prop_map(Operation::Truncate),
             // Whole chunks. A random length rarely ends with one.
-            (1..4_usize).prop_map(|chunks| Operation::Truncate(chunks * CHUNK)),
+            (1..4_usize).prop_map(|chunks| Operation::Truncate(chunks * CHUNK_ENTRIES)),
             Just(Operation::Copy),
         ];
         proptest::collection::vec(act, 0..12)
@@ -277,17 +279,17 @@ mod tests {
 
     #[test]
     fn removed_chunks_are_reused_while_the_log_grows_and_freed_afterwards() {
-        let mut entries: Entries = (0..4 * CHUNK).map(|_| eraftpb::Entry::default()).collect();
-        entries.forget(3 * CHUNK);
-        entries.free_some();
-        let memory = entries.waste[2].entries.as_ptr();
+        let mut entries: Entries = (0..4 * CHUNK_ENTRIES).map(|_| eraftpb::Entry::default()).collect();
+        entries.remove_prefix(3 * CHUNK_ENTRIES);
+        entries.free_garbage();
+        let memory = entries.garbage[2].entries.as_ptr();
         entries.push(eraftpb::Entry::default());
-        assert_eq!((entries.chunks[1].entries.as_ptr(), entries.waste.len()), (memory, 2));
-        assert_eq!(entries.len(), CHUNK + 1);
+        assert_eq!((entries.chunks[1].entries.as_ptr(), entries.garbage.len()), (memory, 2));
+        assert_eq!(entries.len(), CHUNK_ENTRIES + 1);
         for _ in 0..REUSE_STEPS {
-            entries.free_some();
+            entries.free_garbage();
         }
-        assert!(entries.waste.is_empty());
+        assert!(entries.garbage.is_empty());
     }
 
     fn with_indexes(indexes: &[u64]) -> Entries {
@@ -297,7 +299,7 @@ mod tests {
     #[test]
     fn equality_compares_the_entries_that_are_not_removed() {
         let mut entries = with_indexes(&[1, 2, 3]);
-        entries.forget(1);
+        entries.remove_prefix(1);
         assert_eq!(entries, with_indexes(&[2, 3]));
         assert_ne!(entries, with_indexes(&[2, 4]));
         assert_ne!(entries, with_indexes(&[2]));
@@ -306,7 +308,7 @@ mod tests {
     #[test]
     fn nothing_fits_before_a_position_beyond_the_end() {
         let entries = with_indexes(&[1, 2]);
-        assert_eq!([2, 3, CHUNK + 1].map(|end| entries.fitting(end, 2, u64::MAX)), [2, 0, 0]);
+        assert_eq!([2, 3, CHUNK_ENTRIES + 1].map(|end| entries.count_fitting(end, 2, u64::MAX)), [2, 0, 0]);
     }
 
     proptest! {
@@ -324,8 +326,8 @@ mod tests {
                         model.push(next);
                     },
                     Operation::Forget(count) => {
-                        entries.forget(count);
-                        entries.free_some();
+                        entries.remove_prefix(count);
+                        entries.free_garbage();
                         model.drain(..count.min(model.len()));
                     }
                     Operation::Truncate(length) => {
@@ -337,15 +339,15 @@ mod tests {
                 prop_assert_eq!(entries.len(), model.len());
                 prop_assert_eq!(indexes(&entries), model.clone());
                 prop_assert_eq!(entries.back().map(|last| last.index), model.last().copied());
-                let held: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(length_of).sum();
+                let held: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(size_of_entry).sum();
                 prop_assert_eq!(entries.bytes(), held);
                 let most = entries.len() / 3 * 2;
                 let room = held / 2;
                 let longest = (0..=most).rev().find(|count| {
                     let end = entries.len();
-                    entries.from(end - count).map(length_of).sum::<u64>() <= room
+                    entries.from(end - count).map(size_of_entry).sum::<u64>() <= room
                 });
-                prop_assert_eq!(Some(entries.fitting(entries.len(), most, room)), longest);
+                prop_assert_eq!(Some(entries.count_fitting(entries.len(), most, room)), longest);
             }
             for (copy, model) in copies {
                 prop_assert_eq!(indexes(&copy), model);

@@ -116,13 +116,13 @@ pub(super) fn admit(node: &View<'_>, from: NodeId, message: &Message) -> Result<
         Body::AppendAccepted { index, commit } => node.admit_acknowledged(&[*index, *commit]),
         Body::AppendRejected { index, hint, commit } => {
             // Every log begins after `BIRTH`, so a hint before it would ask for entries that do not exist.
-            let is_sane = BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
-            require(is_sane, Refusal::AckBeyondLog)?;
+            let is_valid = BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
+            require(is_valid, Refusal::AckBeyondLog)?;
             node.admit_acknowledged(&[hint.index, *commit])
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
             require(ballot.transfer || !node.has_promised, Refusal::VotePromised)?;
-            require(is_whole(ballot.last) && is_whole(ballot.commit), Refusal::MalformedBallot)
+            require(is_consistent(ballot.last) && is_consistent(ballot.commit), Refusal::MalformedBallot)
         }
         Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => node.admit_verdict(*verdict),
         Body::Heartbeat { commit, context } => {
@@ -142,19 +142,19 @@ pub(super) fn admit(node: &View<'_>, from: NodeId, message: &Message) -> Result<
 
 /// Checks that an append or a heartbeat could come from a correct leader of any cluster.
 pub(crate) fn is_well_formed(message: &Message) -> bool {
-    let has_shape = if let Body::Append { previous, entries, .. } = &message.body {
+    let is_body_valid = if let Body::Append { previous, entries, .. } = &message.body {
         admit_sequence(message.term, *previous, entries).is_ok()
     } else if let Body::Heartbeat { context, .. } = &message.body {
         matches!(context.len(), 0 | CONTEXT_BYTES)
     } else {
         false
     };
-    has_shape && message.term > Term::new(0)
+    is_body_valid && message.term > Term::new(0)
 }
 
 /// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
 fn admit_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
-    require(is_whole(previous) && previous.term <= term, Refusal::MalformedAppend)?;
+    require(is_consistent(previous) && previous.term <= term, Refusal::MalformedAppend)?;
     let mut last = previous;
     for entry in entries {
         let follows = last.index.value().checked_add(1) == Some(entry.at.index.value());
@@ -246,13 +246,13 @@ impl View<'_> {
     /// Checks the answer to a vote request. The request is sent only when the log is durable, so no answer can
     /// arrive before.
     fn admit_verdict(&self, verdict: Verdict) -> Result<(), Refusal> {
-        require(is_whole(verdict.commit), Refusal::MalformedBallot)?;
+        require(is_consistent(verdict.commit), Refusal::MalformedBallot)?;
         require(self.is_leader() || self.is_log_durable, Refusal::PrematureVote)
     }
 }
 
 /// Returns whether index and term are both 0, which means "no entry", or both not 0.
-fn is_whole(position: Position) -> bool {
+fn is_consistent(position: Position) -> bool {
     (position.index == LogIndex::new(0)) == (position.term == Term::new(0))
 }
 

@@ -53,7 +53,7 @@ const UNCOMMITTED_MAX: usize = 1 << 32;
 pub struct Image {
     id: NodeId,
     log: Log,
-    standing: SoftState,
+    soft_state: SoftState,
     vote: Option<NodeId>,
     indexes: Indexes,
     counters: Counters,
@@ -63,21 +63,21 @@ pub struct Image {
     votes: SortedMap<NodeId, bool>,
     /// Reads that no majority has confirmed yet, in order: their context, their index, and the nodes that have
     /// confirmed them.
-    reads_asked: Vec<(Vec<u8>, LogIndex, BTreeSet<NodeId>)>,
+    pending_reads: Vec<(Vec<u8>, LogIndex, BTreeSet<NodeId>)>,
     clock: ClockImage,
     now: Instant,
-    ballot: (Term, Option<NodeId>),
-    unsettled: Option<ReadyNumber>,
+    term_and_vote: (Term, Option<NodeId>),
+    pending_vote: Option<ReadyNumber>,
     appending: Option<ReadyNumber>,
     outstanding: Outstanding,
     reads: ReadRounds,
     promise: Promise,
-    unrecorded: Option<(ReadyNumber, LogIndex)>,
-    unapplied: VecDeque<(Position, Change)>,
+    pending_snapshot_record: Option<(ReadyNumber, LogIndex)>,
+    unapplied_changes: VecDeque<(Position, Change)>,
     /// Index up to which the caller may read entries, if it reads them itself.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
-    heard_after: SortedMap<NodeId, Instant>,
+    last_answered_heartbeat: SortedMap<NodeId, Instant>,
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
@@ -125,43 +125,43 @@ impl Raft {
         }
         let raft = &self.raw.raft;
         let node = |id: &u64| NodeId::new(*id).expect("members count from 1");
-        let leads = raft.state == StateRole::Leader;
+        let is_leader = raft.state == StateRole::Leader;
         let counters = Counters {
             election_elapsed: raft.election_elapsed,
-            heartbeat_elapsed: if leads { raft.heartbeat_elapsed() } else { 0 },
-            uncommitted_size: if leads { raft.uncommitted_size() } else { 0 },
+            heartbeat_elapsed: if is_leader { raft.heartbeat_elapsed() } else { 0 },
+            uncommitted_size: if is_leader { raft.uncommitted_size() } else { 0 },
             lead_transferee: raft.lead_transferee.unwrap_or(INVALID_ID),
             pending_conf_index: raft.pending_conf_index,
             persisted: raft.raft_log.persisted,
         };
         let progress = raft.prs().iter().map(|(id, progress)| (node(id), ProgressImage::of(progress)));
-        let asked = raft.read_only.read_index_queue.iter().map(|context| {
-            let asked = &raft.read_only.pending_read_index[context];
-            (context.clone(), LogIndex::new(asked.index), asked.acks.iter().map(node).collect())
+        let pending = raft.read_only.read_index_queue.iter().map(|context| {
+            let pending = &raft.read_only.pending_read_index[context];
+            (context.clone(), LogIndex::new(pending.index), pending.acks.iter().map(node).collect())
         });
         Some(Image {
             id: self.id(),
             log: self.raw.store().clone(),
-            standing: self.standing,
+            soft_state: self.soft_state,
             vote: NodeId::new(raft.vote),
             indexes: self.indexes(),
             counters,
             progress: progress.collect(),
             votes: raft.prs().votes().iter().map(|(id, granted)| (node(id), *granted)).collect(),
-            reads_asked: asked.collect(),
+            pending_reads: pending.collect(),
             clock: self.clock.image(),
             now: self.now,
-            ballot: self.ballot,
-            unsettled: self.unsettled,
+            term_and_vote: self.term_and_vote,
+            pending_vote: self.pending_vote,
             appending: self.appending,
             outstanding: self.outstanding.renumbered(),
             reads: self.reads.clone(),
             promise: self.promise,
-            unrecorded: self.unrecorded,
-            unapplied: self.unapplied.clone(),
-            applicable: self.is_read_by_caller.then_some(self.handed_out),
+            pending_snapshot_record: self.pending_snapshot_record,
+            unapplied_changes: self.unapplied_changes.clone(),
+            applicable: self.is_read_by_caller.then_some(self.returned_commit),
             refusals: self.refusals.clone(),
-            heard_after: self.heard_after.clone(),
+            last_answered_heartbeat: self.last_answered_heartbeat.clone(),
             fences: self.fences.clone(),
             announcement: self.announcement.clone(),
         })
@@ -178,7 +178,7 @@ impl Image {
     /// If the image was not taken by [`Raft::image`] of a machine with this timing and flow.
     #[must_use]
     pub fn restore(self, timing: &Timing, flow: Flow) -> Raft {
-        let mut raw = self.bare(timing, flow);
+        let mut raw = self.new_raw_node(timing, flow);
         let log = &mut raw.raft.raft_log;
         log.store = self.log.clone();
         log.committed = self.indexes.commit.value();
@@ -188,8 +188,8 @@ impl Image {
         log.unstable.entries = Vec::new();
         log.unstable.entries_size = 0;
         log.unstable.offset = after;
-        self.set_standing(&mut raw);
-        self.hand_out_again(&mut raw, after);
+        self.set_soft_state(&mut raw);
+        self.recreate_readies(&mut raw, after);
         self.set_counters(&mut raw);
         self.set_members(&mut raw);
         let clock = self.clock.restore(&mut raw);
@@ -198,55 +198,55 @@ impl Image {
             clock,
             now: self.now,
             outputs: VecDeque::new(),
-            standing: self.standing,
-            ballot: self.ballot,
-            unsettled: self.unsettled,
+            soft_state: self.soft_state,
+            term_and_vote: self.term_and_vote,
+            pending_vote: self.pending_vote,
             appending: self.appending,
             outstanding: self.outstanding,
             reads: self.reads,
             promise: self.promise,
             installing: None,
-            unrecorded: self.unrecorded,
-            unapplied: self.unapplied,
-            has_more: false,
+            pending_snapshot_record: self.pending_snapshot_record,
+            unapplied_changes: self.unapplied_changes,
+            has_more_committed: false,
             work: 0,
             committed: VecDeque::new(),
-            handed_out: self.applicable.unwrap_or(self.indexes.applied.value()),
+            returned_commit: self.applicable.unwrap_or(self.indexes.applied.value()),
             is_read_by_caller: self.applicable.is_some(),
             refusals: self.refusals,
-            heard_after: self.heard_after,
+            last_answered_heartbeat: self.last_answered_heartbeat,
             fences: self.fences,
             announcement: self.announcement,
         }
     }
 
     /// Makes a node with this membership. A leader is elected on the log as it was at its election.
-    fn bare(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
-        let leads = self.standing.role == Role::Leader;
-        let first = self.log.first_of(self.standing.term).filter(|_| leads);
+    fn new_raw_node(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
+        let is_leader = self.soft_state.role == Role::Leader;
+        let first = self.log.first_index_of_term(self.soft_state.term).filter(|_| is_leader);
         let tail = first.map_or(self.log.last(), |first| first - 1);
         let commit = LogIndex::new(self.indexes.commit.value().min(tail));
-        let log = self.log.until(tail, self.standing.term, self.vote, commit);
+        let log = self.log.prefix(tail, self.soft_state.term, self.vote, commit);
         let applied = LogIndex::new(self.indexes.applied.value().min(tail));
         let config = configure(self.id, timing, flow, applied);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("the same configuration");
-        if leads {
+        if is_leader {
             raw.raft.state = StateRole::Candidate;
             raw.raft.become_leader();
         }
         raw
     }
 
-    fn set_standing(&self, raw: &mut RawNode<Log>) {
-        raw.raft.term = self.standing.term.value();
+    fn set_soft_state(&self, raw: &mut RawNode<Log>) {
+        raw.raft.term = self.soft_state.term.value();
         raw.raft.vote = self.vote.map_or(INVALID_ID, NodeId::value);
-        raw.raft.leader_id = self.standing.leader.map_or(INVALID_ID, NodeId::value);
-        raw.raft.state = self.standing.role.to_raft();
+        raw.raft.leader_id = self.soft_state.leader.map_or(INVALID_ID, NodeId::value);
+        raw.raft.state = self.soft_state.role.to_raft();
     }
 
     /// Makes raft-rs return a `Ready` for each one that is not durable. A first `Ready`, with old changes, is
     /// discarded.
-    fn hand_out_again(&self, raw: &mut RawNode<Log>, after: u64) {
+    fn recreate_readies(&self, raw: &mut RawNode<Log>, after: u64) {
         // The original machine has already returned the committed entries, in any number of parts.
         raw.raft.set_max_committed_size_per_ready(u64::MAX);
         let ready = raw.ready();
@@ -268,7 +268,7 @@ impl Image {
 
     fn set_counters(&self, raw: &mut RawNode<Log>) {
         let Counters { election_elapsed, heartbeat_elapsed, uncommitted_size, .. } = self.counters;
-        if self.standing.role == Role::Leader {
+        if self.soft_state.role == Role::Leader {
             for _ in 0..heartbeat_elapsed.min(raw.raft.heartbeat_timeout()) {
                 raw.raft.election_elapsed = 0;
                 raw.tick();
@@ -292,12 +292,12 @@ impl Image {
             let progress = members.get_mut(node.value()).expect("the log tells the same members");
             image.write_to(progress, capacity);
         }
-        for (context, index, confirmed_by) in &self.reads_asked {
-            let mut question = eraftpb::Message::default();
-            question.set_msg_type(MessageType::MsgReadIndex);
+        for (context, index, confirmed_by) in &self.pending_reads {
+            let mut request = eraftpb::Message::default();
+            request.set_msg_type(MessageType::MsgReadIndex);
             let data = context.clone().into();
-            question.set_entries(vec![eraftpb::Entry { data, ..eraftpb::Entry::default() }].into());
-            raw.raft.read_only.add_request(index.value(), question, self.id.value());
+            request.set_entries(vec![eraftpb::Entry { data, ..eraftpb::Entry::default() }].into());
+            raw.raft.read_only.add_request(index.value(), request, self.id.value());
             for node in confirmed_by {
                 raw.raft.read_only.recv_ack(node.value(), context);
             }
@@ -346,17 +346,17 @@ impl ProgressImage {
 ///
 /// These are the indexes at which freeing a copy of the window up to there makes it smaller.
 fn in_flight(progress: &raft::Progress) -> Vec<u64> {
-    let mut left = progress.ins.clone();
-    let mut found = Vec::with_capacity(left.count());
+    let mut remaining = progress.ins.clone();
+    let mut found = Vec::with_capacity(remaining.count());
     // Stop early: if nothing is in flight, this range can be the whole log.
     for index in progress.matched..progress.next_idx {
-        if left.count() == 0 {
+        if remaining.count() == 0 {
             break;
         }
-        let before = left.count();
-        left.free_to(index);
-        found.extend((left.count()..before).map(|_| index));
+        let before = remaining.count();
+        remaining.free_to(index);
+        found.extend((remaining.count()..before).map(|_| index));
     }
-    debug_assert_eq!(left.count(), 0, "what is in flight lies between what is there and what is next");
+    debug_assert_eq!(remaining.count(), 0, "what is in flight lies between what is there and what is next");
     found
 }

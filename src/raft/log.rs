@@ -31,9 +31,9 @@ const ENTRIES_PER_STEP: usize = 4096;
 /// Maximum size of these entries, in bytes.
 const BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
 /// Number of entries that each follower still gets after the limit of a step is reached.
-const ENTRIES_AT_LEAST: usize = 16;
+const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
 /// Number of the last entries among which the last command is looked for.
-const LAST_ENTRIES: usize = 16;
+const COMMAND_SEARCH_ENTRIES: usize = 16;
 
 /// What appends have read from the log in this step. It has no meaning between two steps, so images do not
 /// contain it.
@@ -46,11 +46,11 @@ struct ReadUsage {
 }
 
 impl ReadUsage {
-    fn is_all(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.entries.get() >= Knob::SentPerStep.or(ENTRIES_PER_STEP) || self.bytes.get() >= BYTES_PER_STEP
     }
 
-    fn note(&self, entries: usize, bytes: u64, end: u64) {
+    fn record(&self, entries: usize, bytes: u64, end: u64) {
         self.entries.set(self.entries.get().saturating_add(entries));
         self.bytes.set(self.bytes.get().saturating_add(bytes));
         self.end.set(end);
@@ -78,7 +78,7 @@ pub(super) struct Log {
     hard_state: HardState,
     entries: Entries,
     #[serde(skip)]
-    taken: ReadUsage,
+    usage: ReadUsage,
 }
 
 impl Eq for Log {}
@@ -110,15 +110,15 @@ impl Log {
         let snapshot_membership = membership.clone();
         let commit = hard_state.commit.max(at.index);
         let hard_state = HardState { commit, ..hard_state };
-        let taken = ReadUsage::default();
+        let usage = ReadUsage::default();
         let entries = entries.into_iter().map(Entry::into_raft).collect();
-        Ok(Log { start: at, snapshot_at: at, membership, snapshot_membership, hard_state, entries, taken })
+        Ok(Log { start: at, snapshot_at: at, membership, snapshot_membership, hard_state, entries, usage })
     }
 
     /// Begins a step: resets the limit on appends, and frees some memory of removed entries.
     pub(super) fn begin_step(&mut self) {
-        self.taken = ReadUsage::default();
-        self.entries.free_some();
+        self.usage = ReadUsage::default();
+        self.entries.free_garbage();
     }
 
     /// Returns the position of the entry before the first one in memory.
@@ -132,7 +132,7 @@ impl Log {
     }
 
     /// Records a newer snapshot, which is durable.
-    pub(super) fn note_snapshot(&mut self, at: Position, membership: &Membership) {
+    pub(super) fn record_snapshot(&mut self, at: Position, membership: &Membership) {
         assert!(at.index >= self.snapshot_at.index, "snapshots go forward");
         self.snapshot_at = at;
         self.snapshot_membership.clone_from(membership);
@@ -145,14 +145,14 @@ impl Log {
         let count = to_usize(count).min(self.entries.len());
         let Some(last) = count.checked_sub(1).and_then(|last| self.entries.get(last)) else { return };
         self.start = Position { index: LogIndex::new(last.index), term: Term::new(last.term) };
-        self.entries.forget(count);
+        self.entries.remove_prefix(count);
     }
 
     /// Returns how many of the last `count` entries up to `end` fit into `bytes`.
-    pub(super) fn fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
+    pub(super) fn count_fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
         let end = self.offset(end.value() + 1).unwrap_or_default();
         let count = to_usize(count);
-        to_u64(self.entries.fitting(end, count, bytes))
+        to_u64(self.entries.count_fitting(end, count, bytes))
     }
 
     /// Replaces the whole log by a snapshot.
@@ -169,7 +169,7 @@ impl Log {
     }
 
     /// Records the members after an applied change.
-    pub(super) fn note_membership(&mut self, membership: Membership) {
+    pub(super) fn set_membership(&mut self, membership: Membership) {
         self.membership = membership;
     }
 
@@ -194,11 +194,11 @@ impl Log {
         let skip = from.value().saturating_sub(self.first());
         let skip = to_usize(skip);
         let wanted = self.entries.from(skip).take_while(|entry| entry.index <= to.value()).take(limit);
-        let mut taken = 0_usize;
+        let mut total_bytes = 0_usize;
         let mut fits = |entry: &Entry| {
-            let is_first = taken == 0;
-            taken = taken.saturating_add(entry.length().max(1));
-            is_first || taken <= bytes
+            let is_first = total_bytes == 0;
+            total_bytes = total_bytes.saturating_add(entry.length().max(1));
+            is_first || total_bytes <= bytes
         };
         wanted.cloned().map(Entry::from_raft).take_while(|entry| fits(entry)).collect()
     }
@@ -218,7 +218,7 @@ impl Log {
     /// Returns the index of the first entry of `term`.
     ///
     /// If entries of that term may have been removed from memory, returns the first index in memory.
-    pub(super) fn first_of(&self, term: Term) -> Option<u64> {
+    pub(super) fn first_index_of_term(&self, term: Term) -> Option<u64> {
         if self.start.term == term {
             return Some(self.first());
         }
@@ -226,7 +226,7 @@ impl Log {
     }
 
     /// Copies the log up to `last`, with this term, vote and commit index.
-    pub(super) fn until(&self, last: u64, term: Term, vote: Option<NodeId>, commit: LogIndex) -> Log {
+    pub(super) fn prefix(&self, last: u64, term: Term, vote: Option<NodeId>, commit: LogIndex) -> Log {
         let mut log = self.clone();
         log.entries.truncate(self.offset(last + 1).unwrap_or_default());
         log.hard_state = HardState { term, vote, commit };
@@ -240,7 +240,8 @@ impl Log {
 
     /// Returns the last command, if it is among the last entries.
     pub(super) fn last_command(&self) -> Option<Bytes> {
-        let last = (0..self.entries.len()).rev().take(LAST_ENTRIES).filter_map(|at| self.entries.get(at));
+        let last =
+            (0..self.entries.len()).rev().take(COMMAND_SEARCH_ENTRIES).filter_map(|at| self.entries.get(at));
         let is_command = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
         };
@@ -280,11 +281,12 @@ impl Storage for Log {
             self.offset(high).filter(|end| *end <= self.entries.len()).ok_or(StorageError::Unavailable)?;
         // raft-rs may delay only appends.
         let is_append = context.can_async();
-        let is_used_up = is_append && self.taken.is_all();
-        if is_used_up && low == self.taken.end.get() {
+        let is_exhausted = is_append && self.usage.is_exhausted();
+        if is_exhausted && low == self.usage.end.get() {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
-        let wanted = end.saturating_sub(start).min(if is_used_up { ENTRIES_AT_LEAST } else { usize::MAX });
+        let wanted =
+            end.saturating_sub(start).min(if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX });
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         let mut bytes = 0_u64;
@@ -299,7 +301,7 @@ impl Storage for Log {
         }
         raft::util::limit_size(&mut entries, Some(bytes_max));
         if is_append {
-            self.taken.note(entries.len(), bytes, entries.last().map_or(low, |last| last.index + 1));
+            self.usage.record(entries.len(), bytes, entries.last().map_or(low, |last| last.index + 1));
         }
         Ok(entries)
     }
@@ -397,7 +399,7 @@ mod tests {
     fn compaction_keeps_retained_entries_and_preceding_term() {
         let entries = vec![entry(2, 1), entry(3, 2), entry(4, 2)];
         let mut log = Log::recover(birth(), hard_state(2, 4), entries).unwrap();
-        log.note_snapshot(entry(4, 2).at, &birth().membership);
+        log.record_snapshot(entry(4, 2).at, &birth().membership);
         log.compact(LogIndex::new(3));
         assert_eq!((log.first_index().unwrap(), log.last_index().unwrap()), (4, 4));
         assert_eq!(log.term(3).unwrap(), 2);

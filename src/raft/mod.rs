@@ -136,11 +136,11 @@ pub struct Raft {
     clock: ElectionClock,
     now: Instant,
     outputs: VecDeque<Output>,
-    standing: SoftState,
+    soft_state: SoftState,
     /// Term and vote in the last `Ready`.
-    ballot: (Term, Option<NodeId>),
+    term_and_vote: (Term, Option<NodeId>),
     /// Last `Ready` that changed the term or the vote, until it is durable.
-    unsettled: Option<ReadyNumber>,
+    pending_vote: Option<ReadyNumber>,
     /// Last `Ready` that appended entries, until it is durable.
     appending: Option<ReadyNumber>,
     outstanding: Outstanding,
@@ -150,23 +150,23 @@ pub struct Raft {
     installing: Option<Snapshot>,
     /// `Ready` of a snapshot whose record is not known to be durable, and the persisted index to report until
     /// it is.
-    unrecorded: Option<(ReadyNumber, LogIndex)>,
+    pending_snapshot_record: Option<(ReadyNumber, LogIndex)>,
     /// Committed changes of the membership that the state machine has not reached yet.
-    unapplied: VecDeque<(Position, Change)>,
+    unapplied_changes: VecDeque<(Position, Change)>,
     /// Whether committed entries are left after this step. The next step is then due at once.
-    has_more: bool,
+    has_more_committed: bool,
     /// Work that this step has done for committed entries.
     work: usize,
     /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
     /// log.
     committed: VecDeque<Entry>,
     /// Index of the last committed entry that raft-rs has returned.
-    handed_out: u64,
+    returned_commit: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     is_read_by_caller: bool,
     refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
-    heard_after: SortedMap<NodeId, Instant>,
+    last_answered_heartbeat: SortedMap<NodeId, Instant>,
     /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
@@ -201,32 +201,32 @@ impl Raft {
         let log = recovered.into_log(id)?;
         let config = configure(id, timing, flow, log.snapshot_at().index);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("a validated configuration");
-        let range = election::in_ticks(timing.election_timeout.start)
+        let timeout_range = election::in_ticks(timing.election_timeout.start)
             ..election::in_ticks(timing.election_timeout.end);
-        let clock = ElectionClock::start(seed, range, now, &mut raw);
-        let standing = SoftState { role: Role::Follower, term: hard_state.term, leader: None };
+        let clock = ElectionClock::start(seed, timeout_range, now, &mut raw);
+        let soft_state = SoftState { role: Role::Follower, term: hard_state.term, leader: None };
         Ok(Raft {
             raw,
             clock,
             now,
             outputs: VecDeque::new(),
-            standing,
-            ballot: (hard_state.term, hard_state.vote),
-            unsettled: None,
+            soft_state,
+            term_and_vote: (hard_state.term, hard_state.vote),
+            pending_vote: None,
             appending: None,
             outstanding: Outstanding::default(),
             reads: ReadRounds::start(id, boot),
             promise: Promise::none(timing.election_timeout.start),
             installing: None,
-            unrecorded: None,
-            unapplied: VecDeque::new(),
-            has_more: false,
+            pending_snapshot_record: None,
+            unapplied_changes: VecDeque::new(),
+            has_more_committed: false,
             work: 0,
             committed: VecDeque::new(),
-            handed_out: config.applied,
+            returned_commit: config.applied,
             is_read_by_caller: false,
             refusals: BTreeMap::new(),
-            heard_after: SortedMap::new(),
+            last_answered_heartbeat: SortedMap::new(),
             fences: SortedMap::new(),
             announcement: Announcement::default(),
         })
@@ -236,7 +236,7 @@ impl Raft {
     #[must_use]
     #[doc(alias("role", "leader", "soft_state"))]
     pub fn standing(&self) -> SoftState {
-        self.standing
+        self.soft_state
     }
 
     /// Returns whether this node is the leader and has committed an entry in its term.
@@ -251,7 +251,9 @@ impl Raft {
         let log = &self.raw.raft.raft_log;
         Indexes {
             last: LogIndex::new(log.last_index()),
-            persisted: self.unrecorded.map_or(LogIndex::new(log.persisted), |(_, before)| before),
+            persisted: self
+                .pending_snapshot_record
+                .map_or(LogIndex::new(log.persisted), |(_, before)| before),
             commit: LogIndex::new(log.committed),
             applied: LogIndex::new(log.applied),
         }
@@ -294,7 +296,7 @@ impl Raft {
     /// Returns how many of the last `count` entries up to `end` fit into `bytes` of memory.
     #[must_use]
     pub fn entries_fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
-        self.raw.store().fitting(end, count, bytes)
+        self.raw.store().count_fitting(end, count, bytes)
     }
 
     /// Returns the number of rejected messages, by reason.
@@ -318,9 +320,9 @@ impl Raft {
         assert!(persisted <= last, "persisted {persisted} is past the end of the log {last}");
         assert!(commit <= last, "commit {commit} is past the end of the log {last}");
         assert!(log.last_term() <= self.raw.raft.term, "the log is ahead of the term");
-        let leads = self.standing.role == Role::Leader;
-        let is_named = self.standing.leader.map(NodeId::value) == Some(self.raw.raft.id);
-        assert_eq!(leads, is_named, "a node leads exactly when it names itself as the leader");
+        let is_leader = self.soft_state.role == Role::Leader;
+        let names_itself = self.soft_state.leader.map(NodeId::value) == Some(self.raw.raft.id);
+        assert_eq!(is_leader, names_itself, "a node leads exactly when it names itself as the leader");
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
@@ -336,8 +338,8 @@ impl Raft {
             if refusal == Refusal::TermTooFarAhead && (self.membership().contains(from) || is_new_leader) {
                 // Each such message from a member raises the term of this node. So a member that is far ahead
                 // is not cut off for ever, even if it is a leader whose admission this node has missed.
-                let nearer = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
-                self.raw.raft.become_follower(nearer, raft::INVALID_ID);
+                let raised_term = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
+                self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
             }
             return;
         }
@@ -347,7 +349,7 @@ impl Raft {
         {
             return;
         }
-        self.promise.renew_if_asked(self.now, self.raw.raft.term, &message);
+        self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
         self.learn_commit(&message);
         self.step(from, message);
     }
@@ -369,7 +371,7 @@ impl Raft {
     fn is_log_durable(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_collected = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
-        let is_written = self.appending.is_none() && self.unrecorded.is_none();
+        let is_written = self.appending.is_none() && self.pending_snapshot_record.is_none();
         is_written && is_collected && log.persisted == log.last_index()
     }
 
@@ -422,46 +424,48 @@ impl Raft {
     }
 
     fn begin_input(&mut self, now: Instant) {
-        self.note_time(now);
+        self.set_time(now);
         self.raw.mut_store().begin_step();
         self.clock.deliver_quiet_ticks(now, &mut self.raw);
     }
 
     fn end_input(&mut self) {
-        self.clock.settle(&mut self.raw);
-        self.note_standing();
+        self.clock.override_timeout(&mut self.raw);
+        self.update_soft_state();
         self.announcement.update(self.now, &self.raw.raft);
     }
 
     fn handle_persisted(&mut self, number: ReadyNumber) {
-        let known_as = self.outstanding.settle(number);
-        self.raw.on_persist_ready(known_as);
-        self.unsettled = self.unsettled.filter(|unsettled| *unsettled > number);
-        if self.unsettled.is_none() {
-            self.clock.note_ballot_is_durable(self.now);
+        let raft_number = self.outstanding.mark_durable(number);
+        self.raw.on_persist_ready(raft_number);
+        self.pending_vote = self.pending_vote.filter(|pending_vote| *pending_vote > number);
+        if self.pending_vote.is_none() {
+            self.clock.on_vote_durable(self.now);
         }
         self.appending = self.appending.filter(|appending| *appending > number);
-        self.unrecorded = self.unrecorded.filter(|(unrecorded, _)| *unrecorded > number);
+        self.pending_snapshot_record = self
+            .pending_snapshot_record
+            .filter(|(pending_snapshot_record, _)| *pending_snapshot_record > number);
     }
 
-    fn note_time(&mut self, now: Instant) {
+    fn set_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         self.now = now;
     }
 
-    fn note_standing(&mut self) {
+    fn update_soft_state(&mut self) {
         let raft = &self.raw.raft;
         let role = Role::of(raft.state);
-        let standing = SoftState { role, term: Term::new(raft.term), leader: NodeId::new(raft.leader_id) };
-        if standing != self.standing {
-            let leads_on = standing.role == Role::Leader && standing.term == self.standing.term;
-            self.standing = standing;
-            if !leads_on {
-                self.heard_after.clear();
+        let soft_state = SoftState { role, term: Term::new(raft.term), leader: NodeId::new(raft.leader_id) };
+        if soft_state != self.soft_state {
+            let stays_leader = soft_state.role == Role::Leader && soft_state.term == self.soft_state.term;
+            self.soft_state = soft_state;
+            if !stays_leader {
+                self.last_answered_heartbeat.clear();
                 self.fences.clear();
-                self.outputs.extend(self.reads.give_up());
+                self.outputs.extend(self.reads.abort());
             }
-            self.outputs.push_back(Output::Standing(standing));
+            self.outputs.push_back(Output::Standing(soft_state));
         }
     }
 
@@ -480,24 +484,24 @@ impl Raft {
 
     /// Handles a timeout. A learner, or a voter that may not lead, forgets a silent leader instead of campaigning.
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
-        self.note_time(now);
+        self.set_time(now);
         self.raw.mut_store().begin_step();
-        let has_more = core::mem::take(&mut self.has_more);
+        let has_more_committed = core::mem::take(&mut self.has_more_committed);
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
         let may_lead = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
-        let may_campaign = may_lead && !has_more && !must_wait;
+        let may_campaign = may_lead && !has_more_committed && !must_wait;
         self.work = 0;
         let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if has_timed_out && !may_lead {
             self.clock.abstain(&mut self.raw);
         }
-        self.note_standing();
+        self.update_soft_state();
         self.announcement.update(self.now, &self.raw.raft);
     }
 
     /// Sends the announcements that are due. Returns whether there were any.
     fn announce(&mut self) -> bool {
-        let is_first = self.announcement.has_informed_none();
+        let is_first = self.announcement.is_unannounced();
         let has_sent = self.announcement.send(&mut self.raw.raft);
         if has_sent && is_first {
             self.clock.round = HeartbeatRound::default();
@@ -534,7 +538,7 @@ impl Machine for Raft {
             Input::Propose(proposals) => self.handle_proposals(proposals),
             Input::Note(command) => self.handle_notes(command, 1),
             Input::ReadIndex(round) => {
-                self.outputs.extend(self.reads.give_up());
+                self.outputs.extend(self.reads.abort());
                 self.outputs.extend(self.reads.begin(round, &mut self.raw));
             }
             Input::Persisted(number) => self.handle_persisted(number),
@@ -556,12 +560,12 @@ impl Machine for Raft {
 
     fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            self.has_more = self.has_more || self.has_enough();
-            if !self.has_more && !self.committed.is_empty() {
+            self.has_more_committed = self.has_more_committed || self.must_yield();
+            if !self.has_more_committed && !self.committed.is_empty() {
                 self.commit_next();
-            } else if !self.has_more || self.has_urgent_output() {
+            } else if !self.has_more_committed || self.has_urgent_output() {
                 self.collect_ready();
-                self.clock.settle(&mut self.raw);
+                self.clock.override_timeout(&mut self.raw);
             }
         }
         // Announcements come last, so that they do not delay the answers to the committed commands.
@@ -572,7 +576,7 @@ impl Machine for Raft {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.has_more {
+        if self.has_more_committed {
             return Some(self.now);
         }
         self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()
@@ -582,7 +586,7 @@ impl Machine for Raft {
 impl fmt::Debug for Raft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Raft");
-        debug.field("standing", &self.standing).field("indexes", &self.indexes());
+        debug.field("standing", &self.soft_state).field("indexes", &self.indexes());
         debug.finish_non_exhaustive()
     }
 }

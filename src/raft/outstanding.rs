@@ -17,16 +17,16 @@ use crate::base::primitives::{to_u64, to_usize};
 pub(super) struct Outstanding {
     /// Number of the last `Ready` in this crate, and its number in raft-rs.
     last: u64,
-    last_there: u64,
+    last_in_raft: u64,
     /// Position of the last entry of each `Ready`, oldest first. `None` if it has no entries.
     ends: VecDeque<Option<Position>>,
 }
 
 impl Outstanding {
     /// Adds the next `Ready`: its number in raft-rs, and the position of its last entry.
-    pub(super) fn hand_out(&mut self, number: u64, end: Option<Position>) -> ReadyNumber {
+    pub(super) fn push(&mut self, number: u64, end: Option<Position>) -> ReadyNumber {
         self.last += 1;
-        self.last_there = number;
+        self.last_in_raft = number;
         self.ends.push_back(end);
         ReadyNumber(self.last)
     }
@@ -36,9 +36,9 @@ impl Outstanding {
     /// Returns the number of that `Ready` in raft-rs, or 0 if it is older than all that raft-rs knows.
     pub(super) fn settle(&mut self, number: ReadyNumber) -> u64 {
         let later = self.last.saturating_sub(number.0);
-        let left = to_usize(later);
-        self.ends.drain(..self.ends.len().saturating_sub(left));
-        self.last_there.saturating_sub(later)
+        let remaining = to_usize(later);
+        self.ends.drain(..self.ends.len().saturating_sub(remaining));
+        self.last_in_raft.saturating_sub(later)
     }
 
     /// Returns the position of the last entry of each `Ready`, oldest first.
@@ -49,8 +49,8 @@ impl Outstanding {
     /// Returns the same `Ready`s for a new raft-rs that has returned one more `Ready` than these, and no
     /// others.
     pub(super) fn renumbered(&self) -> Outstanding {
-        let handed_out = to_u64(self.ends.len());
-        Outstanding { last_there: handed_out.saturating_add(1), ..self.clone() }
+        let count = to_u64(self.ends.len());
+        Outstanding { last_in_raft: count.saturating_add(1), ..self.clone() }
     }
 }
 
@@ -66,13 +66,13 @@ mod tests {
     #[test]
     fn ready_numbers_continue_after_raft_rs_restarts_at_one() {
         let mut outstanding = Outstanding::default();
-        let numbers = [end(5), None, end(7)].map(|end| outstanding.hand_out(outstanding.last_there + 1, end));
+        let numbers = [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_in_raft + 1, end));
         assert_eq!(numbers, [ReadyNumber(1), ReadyNumber(2), ReadyNumber(3)]);
-        assert_eq!(outstanding.settle(numbers[0]), 1);
+        assert_eq!(outstanding.mark_durable(numbers[0]), 1);
         let mut restored = outstanding.renumbered();
         assert_eq!(restored.ends().collect::<Vec<_>>(), [None, end(7)]);
         // The first one in raft-rs is the one that is thrown away; then come numbers 2 and 3 of ours.
-        assert_eq!(restored.hand_out(4, None), ReadyNumber(4));
+        assert_eq!(restored.push(4, None), ReadyNumber(4));
         assert_eq!(restored.settle(numbers[2]), 3);
         assert_eq!(restored.settle(ReadyNumber(4)), 4);
         assert_eq!(restored.ends().count(), 0);
@@ -82,9 +82,9 @@ mod tests {
     fn ready_number_from_before_restore_settles_nothing() {
         let mut outstanding = Outstanding::default();
         for number in 1..=9 {
-            outstanding.hand_out(number, end(number));
+            outstanding.push(number, end(number));
         }
-        outstanding.settle(ReadyNumber(8));
+        outstanding.mark_durable(ReadyNumber(8));
         let mut restored = outstanding.renumbered();
         for late in [1, 7, 8] {
             assert!(restored.settle(ReadyNumber(late)) <= 1, "raft-rs would take another one for durable");

@@ -29,14 +29,14 @@ use crate::base::time::Instant;
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Promise {
     /// Time for which a promise holds.
-    length: Duration,
+    duration: Duration,
     until: Instant,
 }
 
 impl Promise {
-    /// Returns the state of a voter that has made no promise. `length` is the shortest election timeout.
-    pub(super) fn none(length: Duration) -> Promise {
-        Promise { length, until: Instant::ORIGIN }
+    /// Returns the state of a voter that has made no promise. `duration` is the shortest election timeout.
+    pub(super) fn none(duration: Duration) -> Promise {
+        Promise { duration, until: Instant::ORIGIN }
     }
 
     pub(super) fn holds(&self, now: Instant) -> bool {
@@ -44,11 +44,11 @@ impl Promise {
     }
 
     pub(super) fn renew(&mut self, now: Instant) {
-        self.until = now + self.length;
+        self.until = now + self.duration;
     }
 
     /// Makes a promise if `message`, which the guard has accepted, asks this node to confirm a read.
-    pub(super) fn renew_if_asked(&mut self, now: Instant, term: u64, message: &Message) {
+    pub(super) fn renew_on_read_request(&mut self, now: Instant, term: u64, message: &Message) {
         let is_current = message.term.value() >= term;
         if let Body::Heartbeat { context, .. } = &message.body
             && is_current

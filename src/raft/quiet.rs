@@ -32,11 +32,11 @@ pub(super) struct HeartbeatRound {
 }
 
 impl HeartbeatRound {
-    pub(super) fn note_tick(&mut self) {
+    pub(super) fn on_tick(&mut self) {
         self.age = self.age.saturating_add(1);
     }
 
-    pub(super) fn note_answer(&mut self, from: u64) {
+    pub(super) fn record_response(&mut self, from: u64) {
         self.answered.insert(from);
     }
 
@@ -51,12 +51,12 @@ impl HeartbeatRound {
     }
 
     fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
-        let lacks_nothing = |(node, progress): (&u64, &raft::Progress)| {
+        let is_up_to_date = |(node, progress): (&u64, &raft::Progress)| {
             *node == raft.id
                 || self.answered.contains(node) && progress.committed_index == raft.raft_log.last_index()
         };
         raft.state == StateRole::Leader
             && raft.pending_read_count() == 0
-            && raft.prs().iter().all(lacks_nothing)
+            && raft.prs().iter().all(is_up_to_date)
     }
 }

@@ -47,12 +47,12 @@ impl ReadRounds {
             return Some(Output::ReadLost { round });
         }
         self.round = Some((round, false));
-        self.ask(raw);
+        self.request_confirmation(raw);
         None
     }
 
     /// Asks the majority, as soon as an entry of this leader's term is committed.
-    pub(super) fn ask(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn request_confirmation(&mut self, raw: &mut RawNode<Log>) {
         if let Some((round, false)) = self.round
             && raw.raft.commit_to_current_term()
         {
@@ -70,7 +70,7 @@ impl ReadRounds {
     }
 
     /// Ends the round without a result: another one replaces it, or this node is no longer the leader of the same term.
-    pub(super) fn give_up(&mut self) -> Option<Output> {
+    pub(super) fn abort(&mut self) -> Option<Output> {
         self.round.take().map(|(round, _)| Output::ReadLost { round })
     }
 }

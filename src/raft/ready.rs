@@ -42,21 +42,21 @@ const ENTRIES_AT_ONCE: usize = 128;
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
     pub(super) fn collect_ready(&mut self) {
-        self.reads.ask(&mut self.raw);
+        self.reads.request_confirmation(&mut self.raw);
         self.leave_joint();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
             let end = entries.last().map(|last| last.at);
-            let number = self.outstanding.hand_out(ready.number(), end);
+            let number = self.outstanding.push(ready.number(), end);
             let snapshot = self.installing.take();
             if let Some(snapshot) = &snapshot {
                 let before = self.raw.raft.raft_log.persisted.min(self.raw.store().start().index.value());
-                let before = self.unrecorded.map_or(LogIndex::new(before), |(_, before)| before);
-                self.unrecorded = Some((number, before));
+                let before = self.pending_snapshot_record.map_or(LogIndex::new(before), |(_, before)| before);
+                self.pending_snapshot_record = Some((number, before));
                 assert_eq!(ready.snapshot().get_metadata().index, snapshot.at.index.value(), "it was taken");
                 self.raw.mut_store().replace(snapshot);
-                self.unapplied.retain(|(at, _)| at.index > snapshot.at.index);
+                self.unapplied_changes.retain(|(at, _)| at.index > snapshot.at.index);
                 self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
             }
             let installed = snapshot.as_ref().map(|snapshot| snapshot.at.index);
@@ -65,7 +65,7 @@ impl Raft {
                 self.appending = Some(number);
             }
             let hard_state = ready.hs().map(from_hard_state);
-            self.note_ballot(number, hard_state);
+            self.track_vote_write(number, hard_state);
             self.outputs.push_back(Output::Persist(Persist {
                 number,
                 snapshot,
@@ -73,21 +73,22 @@ impl Raft {
                 hard_state,
                 must_sync: ready.must_sync(),
             }));
-            self.send_all(ready.take_messages(), self.unsettled);
-            let is_sign_of_life =
+            self.send_all(ready.take_messages(), self.pending_vote);
+            let is_heartbeat_response =
                 |message: &eraftpb::Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            let (at_once, waiting) = ready.take_persisted_messages().into_iter().partition(is_sign_of_life);
-            self.send_all(at_once, self.unsettled);
+            let (at_once, waiting) =
+                ready.take_persisted_messages().into_iter().partition(is_heartbeat_response);
+            self.send_all(at_once, self.pending_vote);
             self.send_all(waiting, Some(number));
             for read in ready.take_read_states() {
                 self.outputs.extend(self.reads.confirm(&read.request_ctx, LogIndex::new(read.index)));
             }
             let committed = ready.take_committed_entries();
             let end = committed.last().map(|last| last.index);
-            let is_more = end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
-            self.handed_out = end.or(installed.map(LogIndex::value)).unwrap_or(self.handed_out);
+            let has_more = end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
+            self.returned_commit = end.or(installed.map(LogIndex::value)).unwrap_or(self.returned_commit);
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
-            self.note_changes(&committed);
+            self.track_changes(&committed);
             if self.is_read_by_caller {
                 self.note_work(committed.len());
             } else {
@@ -98,12 +99,12 @@ impl Raft {
                 // The state of the snapshot is already durable and restored; only the record that names it is
                 // not. raft-rs may continue from the snapshot, because the gate still holds its messages back
                 // until the record is durable.
-                let known_as = self.outstanding.settle(number);
-                self.raw.on_persist_ready(known_as);
+                let raft_number = self.outstanding.mark_durable(number);
+                self.raw.on_persist_ready(raft_number);
                 self.raw.advance_apply_to(index.value());
             }
-            self.reads.ask(&mut self.raw);
-            if is_more {
+            self.reads.request_confirmation(&mut self.raw);
+            if has_more {
                 // The work for these entries is known only after they are applied.
                 break;
             }
@@ -112,8 +113,8 @@ impl Raft {
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn commit_next(&mut self) {
-        let room = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work;
-        let count = self.committed.len().min(room).min(ENTRIES_AT_ONCE);
+        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work;
+        let count = self.committed.len().min(budget).min(ENTRIES_AT_ONCE);
         self.work += count;
         self.outputs.push_back(Output::Commit(self.committed.drain(..count).collect()));
     }
@@ -133,7 +134,7 @@ impl Raft {
 
     /// Returns the index up to which entries are committed and durable, so that they may be applied.
     pub(crate) fn applicable(&self) -> LogIndex {
-        LogIndex::new(self.handed_out)
+        LogIndex::new(self.returned_commit)
     }
 
     /// Returns up to `limit` such entries after an index, with at most `bytes` bytes unless the first one is larger.
@@ -143,7 +144,7 @@ impl Raft {
 
     /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
     pub(super) fn is_far_behind(&self) -> bool {
-        let backlog = self.handed_out.saturating_sub(self.raw.raft.raft_log.applied);
+        let backlog = self.returned_commit.saturating_sub(self.raw.raft.raft_log.applied);
         self.is_read_by_caller && usize::try_from(backlog).is_ok_and(|backlog| backlog > 4 * WORK_PER_STEP)
     }
 
@@ -169,33 +170,33 @@ impl Raft {
         let raft = &self.raw.raft;
         let is_durable =
             raft.raft_log.unstable_entries().is_empty() && raft.raft_log.unstable_snapshot().is_none();
-        let is_settled = self.ballot == (Term::new(raft.term), NodeId::new(raft.vote));
-        !is_durable || !is_settled || !raft.msgs.is_empty() || !raft.read_states.is_empty()
+        let is_vote_unchanged = self.term_and_vote == (Term::new(raft.term), NodeId::new(raft.vote));
+        !is_durable || !is_vote_unchanged || !raft.msgs.is_empty() || !raft.read_states.is_empty()
     }
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
-    pub(super) fn has_enough(&self) -> bool {
-        let has_next = || self.raw.raft.raft_log.has_next_entries_since(self.handed_out);
+    pub(super) fn must_yield(&self) -> bool {
+        let has_next = || self.raw.raft.raft_log.has_next_entries_since(self.returned_commit);
         self.work >= Knob::AppliedPerStep.or(WORK_PER_STEP) && (!self.committed.is_empty() || has_next())
     }
 
     /// Remembers committed changes of the membership until they are applied.
-    fn note_changes(&mut self, committed: &[Entry]) {
+    fn track_changes(&mut self, committed: &[Entry]) {
         let change = |entry: &Entry| match &entry.content {
             Content::Change(change) => Some((entry.at, change.clone())),
             Content::Command(_) => None,
         };
-        self.unapplied.extend(committed.iter().filter_map(change));
+        self.unapplied_changes.extend(committed.iter().filter_map(change));
     }
 
     /// Remembers a `Ready` that changes the term or the vote until it is durable.
-    fn note_ballot(&mut self, number: ReadyNumber, hard_state: Option<HardState>) {
+    fn track_vote_write(&mut self, number: ReadyNumber, hard_state: Option<HardState>) {
         let Some(hard_state) = hard_state else { return };
         let ballot = (hard_state.term, hard_state.vote);
-        if ballot != self.ballot {
-            self.ballot = ballot;
-            self.unsettled = Some(number);
-            self.clock.note_ballot(self.now);
+        if ballot != self.term_and_vote {
+            self.term_and_vote = ballot;
+            self.pending_vote = Some(number);
+            self.clock.on_vote_write(self.now);
         }
     }
 

@@ -37,9 +37,9 @@ impl Raft {
     /// Passes a message to raft-rs that the guard has accepted.
     pub(super) fn step(&mut self, from: NodeId, message: Message) {
         let is_heartbeat = matches!(message.body, Body::HeartbeatResponse { .. });
-        let is_first = is_heartbeat && self.is_first_since_heartbeat(from);
+        let is_first = is_heartbeat && self.record_heartbeat_response(from);
         if is_heartbeat && message.term.value() == self.raw.raft.term {
-            self.clock.round.note_answer(from.value());
+            self.clock.round.record_response(from.value());
         }
         if !self.passes_fence(from, &message) {
             return;
@@ -57,7 +57,7 @@ impl Raft {
         if let Some(state) = withheld {
             self.resume_sending(from, state);
             if is_first {
-                self.ask_for_end(from);
+                self.probe_log_end(from);
             }
         }
         if let Some(end) = end {
@@ -89,15 +89,15 @@ impl Raft {
         fence.is_none()
     }
 
-    fn progress_of(&mut self, of: NodeId) -> Option<&mut raft::Progress> {
-        let leads = self.raw.raft.state == StateRole::Leader;
-        leads.then(|| self.raw.raft.mut_prs().get_mut(of.value())).flatten()
+    fn progress_of(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
+        let is_leader = self.raw.raft.state == StateRole::Leader;
+        is_leader.then(|| self.raw.raft.mut_prs().get_mut(follower.value())).flatten()
     }
 
     /// Returns whether a follower has not responded since the last periodic heartbeat, and notes that it has now.
-    fn is_first_since_heartbeat(&mut self, from: NodeId) -> bool {
+    fn record_heartbeat_response(&mut self, from: NodeId) -> bool {
         let heartbeat = self.clock.last_heartbeat(&self.raw);
-        self.heard_after.insert(from, heartbeat) != Some(heartbeat)
+        self.last_answered_heartbeat.insert(from, heartbeat) != Some(heartbeat)
     }
 
     /// Keeps raft-rs from sending entries to a follower that owes an answer. Returns the state to restore
@@ -109,8 +109,9 @@ impl Raft {
         let first = self.raw.raft.raft_log.first_index();
         let progress = self.progress_of(from)?;
         let needs_snapshot = progress.next_idx < first;
-        let owes_answer = progress.is_paused() && progress.state != ProgressState::Snapshot;
-        (owes_answer && !needs_snapshot).then(|| mem::replace(&mut progress.state, ProgressState::Snapshot))
+        let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
+        (awaits_response && !needs_snapshot)
+            .then(|| mem::replace(&mut progress.state, ProgressState::Snapshot))
     }
 
     fn resume_sending(&mut self, to: NodeId, state: ProgressState) {
@@ -121,7 +122,7 @@ impl Raft {
     }
 
     /// Sends an append without entries, which arrives after those in flight.
-    fn ask_for_end(&mut self, to: NodeId) {
+    fn probe_log_end(&mut self, to: NodeId) {
         if let Some(next) = self.progress_of(to).map(|progress| progress.next_idx) {
             self.send_empty(to, next - 1);
         }

@@ -48,7 +48,7 @@ impl Raft {
         if !is_leader || raft.state != StateRole::Follower {
             return Err(Refusal::NotFromLeader);
         }
-        admit_shape(self.id(), term, at, membership)?;
+        admit_contents(self.id(), term, at, membership)?;
         let log = &raft.raft_log;
         if at.index.value() <= log.committed || log.match_term(at.index.value(), at.term.value()) {
             return Err(Refusal::SnapshotBehind);
@@ -102,7 +102,7 @@ impl Raft {
     ///
     /// The last `retained` entries up to `at` stay in memory, for followers that are only a little behind.
     pub(super) fn handle_compact(&mut self, at: Position, membership: &Membership, retained: u64) {
-        self.raw.mut_store().note_snapshot(at, membership);
+        self.raw.mut_store().record_snapshot(at, membership);
         let applied = self.raw.raft.raft_log.applied;
         let end = LogIndex::new(at.index.value().min(applied).saturating_sub(retained));
         self.raw.mut_store().compact(end);
@@ -117,8 +117,8 @@ impl Raft {
     }
 
     /// Requests a snapshot for the follower `to`, which needs entries that are no longer in memory.
-    pub(super) fn offer_snapshot(&mut self, to: NodeId, is_settled: bool) {
-        if is_settled {
+    pub(super) fn offer_snapshot(&mut self, to: NodeId, is_term_durable: bool) {
+        if is_term_durable {
             self.outputs.push_back(Output::SendSnapshot { to });
         } else {
             // The term of this leader is not durable yet. raft-rs tries again later.
@@ -140,15 +140,15 @@ pub fn admit_first_snapshot(
     at: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
-    let learns = membership.learners().contains(&own) && term.value() <= INDEX_MAX;
-    if learns { admit_shape(own, term, at, membership) } else { Err(Refusal::MalformedSnapshot) }
+    let is_learner = membership.learners().contains(&own) && term.value() <= INDEX_MAX;
+    if is_learner { admit_contents(own, term, at, membership) } else { Err(Refusal::MalformedSnapshot) }
 }
 
-fn admit_shape(own: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
-    let is_whole = BIRTH.index < at.index && Term::new(1) <= at.term && at.term <= term;
+fn admit_contents(own: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
+    let is_position_valid = BIRTH.index < at.index && Term::new(1) <= at.term && at.term <= term;
     // raft-rs ignores a snapshot whose members do not include this node.
-    let has_part = membership.contains(own) && membership.is_sound();
-    if is_whole && at.index.value() <= INDEX_MAX && has_part {
+    let is_member = membership.contains(own) && membership.is_sound();
+    if is_position_valid && at.index.value() <= INDEX_MAX && is_member {
         Ok(())
     } else {
         Err(Refusal::MalformedSnapshot)

@@ -38,7 +38,7 @@ impl DryRun {
         let rules = &mut self.rules;
         let level = self.level;
         let mut is_last = false;
-        let before = version_of(rules.as_ref());
+        let version_before = version_of(rules.as_ref());
         let call = |time, call: Call<'_>| {
             is_last |= matches!(
                 call,
@@ -48,10 +48,12 @@ impl DryRun {
                 return Bytes::new();
             }
             let context = context_of(call, entry.at.index, level, version_of(rules.as_ref()), time);
-            Effect::of(&context, call, before).map(|effect| perform(&context, effect)).unwrap_or_default()
+            Effect::of(&context, call, version_before)
+                .map(|effect| perform(&context, effect))
+                .unwrap_or_default()
         };
-        let order = |_: &_| (Ok(Outcome::Same), Vec::new());
-        let applied = self.sessions.apply_by(level, entry.at, content, call, order);
+        let apply_metadata = |_: &_| (Ok(Outcome::Same), Vec::new());
+        let applied = self.sessions.apply_by(level, entry.at, content, call, apply_metadata);
         !is_last && !matches!(applied, Applied::Metadata(_))
     }
 }

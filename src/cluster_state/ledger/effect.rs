@@ -20,13 +20,13 @@ pub(crate) enum Effect<'a> {
 }
 
 impl<'a> Effect<'a> {
-    /// Returns the effect of a call, if it has one. `before` is the version that was active before its entry.
-    pub(crate) fn of(context: &Context, call: Call<'a>, before: u16) -> Option<Effect<'a>> {
+    /// Returns the effect of a call, if it has one. `version_before` is the version that was active before its entry.
+    pub(crate) fn of(context: &Context, call: Call<'a>, version_before: u16) -> Option<Effect<'a>> {
         match call {
             Call::Execute(.., command) => Some(Effect::Command(command)),
             Call::Ended(session) => Some(Effect::SessionEnd(session)),
             Call::Control(ControlEntry::InForce(rules)) => {
-                (context.version != before).then_some(Effect::Raise(rules))
+                (context.version != version_before).then_some(Effect::Raise(rules))
             }
             Call::Control(ControlEntry::Timer) => Some(Effect::Timer),
             Call::Control(_) => None,

@@ -168,9 +168,9 @@ impl ClusterState {
         entry: &[u8],
         machine: &mut dyn StateMachine,
     ) -> Applied {
-        let before = self.version();
+        let version_before = self.version();
         self.apply_by(at, entry, |context, call| {
-            let Some(effect) = Effect::of(&context, call, before) else { return Bytes::new() };
+            let Some(effect) = Effect::of(&context, call, version_before) else { return Bytes::new() };
             effect.perform(&context, machine).unwrap_or_else(|error| panic!("{error}"))
         })
     }
@@ -178,8 +178,9 @@ impl ClusterState {
     /// Returns whether an entry certainly means nothing to the state machine.
     pub(crate) fn is_only_own(&self, entry: &Entry) -> bool {
         let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
-        let ends_none = |time: ClusterTime| self.next_end().is_none_or(|ends| ends > time.max(self.time()));
-        time_of_cluster_entry(content).is_some_and(ends_none)
+        let expires_no_session =
+            |time: ClusterTime| self.next_end().is_none_or(|expires| expires > time.max(self.time()));
+        time_of_cluster_entry(content).is_some_and(expires_no_session)
     }
 
     /// Applies the entry at `at`, and passes to `call` what it means for the state machine.
@@ -193,36 +194,36 @@ impl ClusterState {
         let directory = &self.directory;
         let rules = &mut self.rules;
         let level = metadata.feature_level();
-        let order = |command: &_| match reject_unsupported_level(command, metadata, directory) {
+        let apply_metadata = |command: &_| match reject_unsupported_level(command, metadata, directory) {
             Some(refusal) => (Err(refusal), Vec::new()),
             None => metadata.replay(at.index, command),
         };
         let mut factor_change = None;
-        let in_context = |time: ClusterTime, wanted: Call<'_>| {
-            if !activate(rules, wanted) {
+        let in_context = |time: ClusterTime, call_to_make: Call<'_>| {
+            if !activate(rules, call_to_make) {
                 return Bytes::new();
             }
-            if let Call::Control(ControlEntry::Enroll(change)) = wanted {
+            if let Call::Control(ControlEntry::Enroll(change)) = call_to_make {
                 self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Control(ControlEntry::Identify(id)) = wanted {
+            } else if let Call::Control(ControlEntry::Identify(id)) = call_to_make {
                 self.id.get_or_insert(*id);
-            } else if let Call::Control(ControlEntry::BeginLineage(id)) = wanted {
+            } else if let Call::Control(ControlEntry::BeginLineage(id)) = call_to_make {
                 self.id.get_or_insert(*id);
-                self.descent.get_or_insert_with(|| Descent::gained_at(at.index));
-            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = wanted {
+                self.descent.get_or_insert_with(|| Descent::starting_at(at.index));
+            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = call_to_make {
                 self.coexistence.note(*generation, members.iter().copied());
-            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = wanted {
+            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call_to_make {
                 if level < SIZED_RINGS {
                     self.virtual_nodes.get_or_insert(*virtual_nodes);
                 }
-            } else if let Call::Control(ControlEntry::Access(change)) = wanted {
+            } else if let Call::Control(ControlEntry::Access(change)) = call_to_make {
                 self.policy.apply(change);
-            } else if let Call::Control(ControlEntry::SetFactor(change)) = wanted {
+            } else if let Call::Control(ControlEntry::SetFactor(change)) = call_to_make {
                 factor_change = Some(*change);
             }
-            call(context_of(wanted, at.index, level, version_of(rules.as_ref()), time), wanted)
+            call(context_of(call_to_make, at.index, level, version_of(rules.as_ref()), time), call_to_make)
         };
-        let applied = self.sessions.apply_by(level, at, entry, in_context, order);
+        let applied = self.sessions.apply_by(level, at, entry, in_context, apply_metadata);
         if let Some(change) = factor_change {
             self.metadata.set_factor(change);
         }
@@ -359,24 +360,24 @@ impl ClusterState {
     ///
     /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
-        let (rules, ledger, state) = parts_of(snapshot)?;
-        let wrong = |error: codec::CodecError| RestoreError(error.to_string());
-        let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(ledger).map_err(wrong)?;
-        let rest = Some(&ledger[used..]).filter(|rest| !rest.is_empty());
+        let (rules, encoded, state) = split_snapshot(snapshot)?;
+        let invalid = |error: codec::CodecError| RestoreError(error.to_string());
+        let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(encoded).map_err(invalid)?;
+        let rest = Some(&encoded[used..]).filter(|rest| !rest.is_empty());
         let (enrollment, length) =
-            rest.map(codec::decode_prefix).transpose().map_err(wrong)?.unwrap_or_default();
-        let rest = Some(&ledger[used + length..]).filter(|rest| !rest.is_empty());
+            rest.map(codec::decode_prefix).transpose().map_err(invalid)?.unwrap_or_default();
+        let rest = Some(&encoded[used + length..]).filter(|rest| !rest.is_empty());
         let ((id, policy, owners), length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
         let ((descent, exceptions), length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
         let (coexistence, length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
         let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let virtual_nodes = rest.map(codec::decode_state).transpose().map_err(wrong)?;
-        let mut sessions = Sessions::of_table(table);
+        let virtual_nodes = rest.map(codec::decode_state).transpose().map_err(invalid)?;
+        let mut sessions = Sessions::from_table(table);
         sessions.owners = Owners::restore(owners, exceptions);
         let restored = ClusterState {
             sessions,
@@ -395,12 +396,12 @@ impl ClusterState {
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
     pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
-        parts_of(snapshot).map(|(_, _, state)| state)
+        split_snapshot(snapshot).map(|(_, _, state)| state)
     }
 
     /// Returns the version that was active when a snapshot was taken, without decoding the rest.
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
-        parts_of(snapshot).map(|(rules, _, _)| rules)
+        split_snapshot(snapshot).map(|(rules, _, _)| rules)
     }
 }
 
@@ -408,18 +409,18 @@ impl ClusterState {
 type Parts<'a> = (Option<RulesInForce>, &'a [u8], &'a [u8]);
 
 /// Splits a snapshot into its parts.
-fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
-    let torn = || RestoreError("it is truncated within the cluster state".to_owned());
-    let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+fn split_snapshot(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
+    let truncated = || RestoreError("it is truncated within the cluster state".to_owned());
+    let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(truncated)?;
     let length = u64::from_le_bytes(*length);
     let has_rules = length & HAS_RULES != 0;
     let length = to_usize(length & !HAS_RULES);
-    let (ledger, state) = rest.split_at_checked(length).ok_or_else(torn)?;
+    let (encoded, state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
-        return Ok((None, ledger, state));
+        return Ok((None, encoded, state));
     }
-    let (rules, used) = codec::decode_prefix(ledger).map_err(|error| RestoreError(error.to_string()))?;
-    Ok((Some(rules), &ledger[used..], state))
+    let (rules, used) = codec::decode_prefix(encoded).map_err(|error| RestoreError(error.to_string()))?;
+    Ok((Some(rules), &encoded[used..], state))
 }
 
 fn version_of(rules: Option<&RulesInForce>) -> u16 {
@@ -427,18 +428,18 @@ fn version_of(rules: Option<&RulesInForce>) -> u16 {
 }
 
 /// Returns whether `next` supersedes the active version: it is the first one, has a new name, or is later.
-fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
+fn supersedes(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
     in_force.is_none_or(|in_force| in_force.name != next.name || in_force.version < next.version)
 }
 
 /// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
 fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
     let Call::Control(ControlEntry::InForce(next)) = call else { return true };
-    let is_next = is_next(rules.as_ref(), next);
-    if is_next {
+    let supersedes = supersedes(rules.as_ref(), next);
+    if supersedes {
         *rules = Some(next.clone());
     }
-    is_next
+    supersedes
 }
 
 fn context_of(call: Call<'_>, index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
@@ -654,7 +655,7 @@ mod tests {
         let [survivor, lost] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let [original, copy] = [7, 8].map(ClusterId::new);
         for (new_id, id, searched) in [(None, original, 1), (Some(copy), copy, 0)] {
-            let descent = Some(Descent::gained_at(LogIndex::new(2)));
+            let descent = Some(Descent::starting_at(LogIndex::new(2)));
             let mut state = ClusterState { id: Some(original), descent, ..ClusterState::default() };
             let listing = Listing { address: "node2:1".parse().unwrap(), token: Token::new(7), votes: true };
             state.directory.list(lost, listing);

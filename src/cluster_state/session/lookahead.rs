@@ -37,9 +37,9 @@ impl Lookahead {
         if let Some(termination) = super::Termination::in_entry(entry) {
             self.ends.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
-        let Some((stamp, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
+        let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
         if sessions.owners.is_ended(ticket.session)
-            || stamp.is_some_and(|stamp| !sessions.allows(&stamp, &ticket))
+            || caller_info.is_some_and(|caller_info| !sessions.allows(&caller_info, &ticket))
         {
             return false;
         }
@@ -48,7 +48,7 @@ impl Lookahead {
             *known = None;
         }
         let (Some(ends), Some(session)) = (known, sessions.open.get(&ticket.session)) else { return false };
-        if session.ends.max(*ends) <= self.time {
+        if session.expires.max(*ends) <= self.time {
             return false;
         }
         *ends = self.time.after(core::time::Duration::from_millis(session.lifetime));

@@ -60,11 +60,11 @@
 //! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it. From level 6, a
 //! restricted client has a quota, and operators can end sessions. See `docs/operate/access.md#sessions`.
 
+mod administration;
+mod caller;
 mod control;
 mod lookahead;
-mod oversight;
 mod owners;
-mod stamp;
 
 use core::time::Duration;
 use std::borrow::Cow;
@@ -73,15 +73,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::administration::SESSIONS_PER_PAGE;
+#[doc(hidden)]
+pub use self::administration::Termination;
+pub use self::administration::{Release, SessionPage, SessionRow, SessionSelector};
+pub(crate) use self::caller::Stamp;
 pub(crate) use self::control::ControlEntry;
 pub(crate) use self::lookahead::Lookahead;
-pub(crate) use self::oversight::SESSIONS_PER_PAGE;
-#[doc(hidden)]
-pub use self::oversight::Termination;
-pub use self::oversight::{Release, SessionPage, SessionRow, SessionSelector};
 pub(crate) use self::owners::Owners;
-use self::owners::Use;
-pub(crate) use self::stamp::Stamp;
+use self::owners::Permission;
 use crate::application::access::Principal;
 use crate::base::features::SESSION_QUOTAS;
 pub use crate::base::features::{LEASES, SESSIONS_END, TIMERS};
@@ -196,8 +196,8 @@ enum Record<'a> {
 impl Record<'_> {
     /// Decodes an entry.
     fn read(entry: &[u8]) -> Option<(Option<Stamp>, Record<'_>)> {
-        let (stamp, record) = Stamp::split(entry);
-        Some((stamp, codec::decode_borrowed(record).ok()?))
+        let (caller_info, record) = Stamp::split(entry);
+        Some((caller_info, codec::decode_borrowed(record).ok()?))
     }
 }
 
@@ -234,8 +234,13 @@ impl Proposal {
 
     /// Works as [`Proposal::seal`], but uses the free memory of `buffer`, which has no content. Entries from one buffer
     /// share its memory.
-    pub(crate) fn seal_into(&self, buffer: &mut BytesMut, time: ClusterTime, stamp: Option<&Stamp>) -> Bytes {
-        stamp.inspect(|stamp| stamp.append_to(buffer));
+    pub(crate) fn seal_into(
+        &self,
+        buffer: &mut BytesMut,
+        time: ClusterTime,
+        caller_info: Option<&Stamp>,
+    ) -> Bytes {
+        caller_info.inspect(|caller_info| caller_info.append_to(buffer));
         let record = match self {
             Proposal::Command(command) => Record::Command(time, command),
             Proposal::Once { ticket, command } => Record::Once(time, *ticket, command),
@@ -309,7 +314,7 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 /// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
 #[must_use]
 pub fn caller_in(entry: &[u8]) -> Option<Principal> {
-    Stamp::split(entry).0.map(|stamp| stamp.caller)
+    Stamp::split(entry).0.map(|caller_info| caller_info.caller)
 }
 
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
@@ -409,7 +414,7 @@ pub struct Sessions {
     /// Sessions by ID. Snapshots in progress share them, so that copying the map is cheap.
     open: SharedMap<LogIndex, Arc<Session>>,
     /// IDs of the same sessions, ordered by expiry.
-    by_end: SharedMap<(ClusterTime, LogIndex), ()>,
+    by_expiry: SharedMap<(ClusterTime, LogIndex), ()>,
     pub(crate) owners: Owners,
 }
 
@@ -426,7 +431,7 @@ pub(crate) struct Session {
     /// Lifetime in milliseconds.
     lifetime: u64,
     /// Time at which the session expires unless it is used before.
-    ends: ClusterTime,
+    expires: ClusterTime,
     /// Lowest number that may still be executed or answered.
     oldest: u64,
     answers: SortedMap<u64, StoredAnswer>,
@@ -449,17 +454,17 @@ impl Sessions {
 
     /// Returns the time at which the next session ends, unless it is used before.
     pub(crate) fn next_end(&self) -> Option<ClusterTime> {
-        self.by_end.iter().next().map(|((ends, _), ())| *ends)
+        self.by_expiry.iter().next().map(|((expires, _), ())| *expires)
     }
 
     /// Returns whether a caller may use a session.
-    fn allows(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
-        stamp.may_use(self.owners.owner_of(ticket.session))
+    fn allows(&self, caller_info: &Stamp, ticket: &Ticket) -> bool {
+        caller_info.may_use(self.owners.owner_of(ticket.session))
     }
 
     /// Returns whether a session is known to belong to another caller.
-    pub(crate) fn is_foreign(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
-        self.owners.owner_of(ticket.session).is_some_and(|owner| !stamp.may_use(Some(owner)))
+    pub(crate) fn is_foreign(&self, caller_info: &Stamp, ticket: &Ticket) -> bool {
+        self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use(Some(owner)))
     }
 
     /// Returns whether a session is open, and the log has not recorded its owner.
@@ -469,15 +474,15 @@ impl Sessions {
 
     /// Applies the log entry at `at` with the semantics of feature level 1.
     ///
-    /// Calls `execute` if the entry has a new command for the state machine, or `order` if it has a metadata command.
+    /// Calls `execute` if the entry has a new command for the state machine, or `apply_metadata` if it has a metadata command.
     pub fn apply(
         &mut self,
         at: Position,
         entry: &[u8],
         execute: impl FnOnce(&[u8]) -> Bytes,
-        order: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
+        apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), order)
+        self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), apply_metadata)
     }
 
     /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `call`,
@@ -488,9 +493,9 @@ impl Sessions {
         at: Position,
         entry: &[u8],
         mut call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
-        order: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
+        apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        let Some((stamp, record)) = Record::read(entry) else { return Applied::Malformed };
+        let Some((caller_info, record)) = Record::read(entry) else { return Applied::Malformed };
         let (Record::Command(time, _)
         | Record::Once(time, ..)
         | Record::Open(time, _)
@@ -498,9 +503,9 @@ impl Sessions {
         | Record::Metadata(time, _)
         | Record::Time(time)
         | Record::Control(time, _)) = record;
-        self.pass(time, level, &mut call);
+        self.advance_time(time, level, &mut call);
         let now = self.time;
-        let caller = stamp.as_ref().map(|stamp| &stamp.caller);
+        let caller = caller_info.as_ref().map(|caller_info| &caller_info.caller);
         match record {
             Record::Command(_, command) => Applied::Answered {
                 at,
@@ -508,13 +513,15 @@ impl Sessions {
                 is_new: true,
             },
             Record::Once(_, ticket, command) => {
-                self.once(at, ticket, stamp.as_ref(), level, command, &mut call)
+                self.apply_once(at, ticket, caller_info.as_ref(), level, command, &mut call)
             }
-            Record::Open(_, lifetime) => self.open(at.index, stamp.as_ref(), lifetime, level, &mut call),
+            Record::Open(_, lifetime) => {
+                self.open(at.index, caller_info.as_ref(), lifetime, level, &mut call)
+            }
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
                 let command = command.into_owned();
-                let (answer, deltas) = order(&command);
+                let (answer, deltas) = apply_metadata(&command);
                 Applied::Metadata(Box::new(Ordered { at, command, answer, deltas, length: entry.len() }))
             }
             Record::Time(_) => Applied::Answered { at, answer: Bytes::new(), is_new: false },
@@ -528,43 +535,43 @@ impl Sessions {
         }
     }
 
-    fn once(
+    fn apply_once(
         &mut self,
         at: Position,
         ticket: Ticket,
-        stamp: Option<&Stamp>,
+        caller_info: Option<&Stamp>,
         level: u16,
         command: &[u8],
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let now = self.time;
         // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
-        let is_open = |session: &&mut Arc<Session>| level < LEASES || session.ends > now;
+        let is_open = |session: &&mut Arc<Session>| level < LEASES || session.expires > now;
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
         };
         // The leader could not check the owner if it had not applied the opening of the session yet.
-        let allowed = self.owners.admit(ticket.session, stamp, !command.is_empty(), level);
-        match (allowed, session.answers.last_key_value()) {
-            (Use::Nothing, _) => return Applied::Expired,
-            (Use::Extension, _) if ticket.number == Ticket::END => return Applied::Expired,
-            (Use::Claim, Some((last, _))) => session.forget_below(last.saturating_add(1)),
-            (Use::Claim | Use::Extension | Use::Full, _) => {}
+        let permission = self.owners.admit(ticket.session, caller_info, !command.is_empty(), level);
+        match (permission, session.answers.last_key_value()) {
+            (Permission::Nothing, _) => return Applied::Expired,
+            (Permission::Extension, _) if ticket.number == Ticket::END => return Applied::Expired,
+            (Permission::Claim, Some((last, _))) => session.discard_answers_below(last.saturating_add(1)),
+            (Permission::Claim | Permission::Extension | Permission::Full, _) => {}
         }
-        let ends = now.after(Duration::from_millis(session.lifetime));
-        let ended = core::mem::replace(&mut session.ends, ends);
-        self.by_end.remove(&(ended, ticket.session));
-        self.by_end.insert((ends, ticket.session), ());
-        if allowed == Use::Extension {
+        let expires = now.after(Duration::from_millis(session.lifetime));
+        let previous_expiry = core::mem::replace(&mut session.expires, expires);
+        self.by_expiry.remove(&(previous_expiry, ticket.session));
+        self.by_expiry.insert((expires, ticket.session), ());
+        if permission == Permission::Extension {
             return Applied::Answered { at, answer: Bytes::new(), is_new: false };
         }
         let only_renews = level >= LEASES && command.is_empty();
         if level >= SESSIONS_END || !only_renews {
-            session.forget_below(ticket.oldest);
+            session.discard_answers_below(ticket.oldest);
         }
         if only_renews {
             if level >= SESSIONS_END && ticket.number == Ticket::END {
-                self.end(ends, ticket.session, level, call);
+                self.end(expires, ticket.session, level, call);
             }
             return Applied::Answered { at, answer: Bytes::new(), is_new: false };
         }
@@ -574,24 +581,26 @@ impl Sessions {
         if let Some(StoredAnswer { at, answer }) = session.answers.get(&ticket.number) {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
-        let caller = stamp.map(|stamp| &stamp.caller);
+        let caller = caller_info.map(|caller_info| &caller_info.caller);
         let answer = call(now, Call::Execute(Some(ticket.session), caller, command));
-        session.remember(ticket.number, at, answer.clone());
+        session.cache_answer(ticket.number, at, answer.clone());
         Applied::Answered { at, answer, is_new: true }
     }
 
     fn open(
         &mut self,
         id: LogIndex,
-        stamp: Option<&Stamp>,
+        caller_info: Option<&Stamp>,
         lifetime: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
-        let most = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
-        let free = most.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
-        let restricted = stamp.filter(|stamp| stamp.is_restricted && level >= SESSION_QUOTAS);
-        if restricted.is_some_and(|stamp| self.owners.is_at_quota(&stamp.caller, free, most)) {
+        let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
+        let free = capacity.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
+        let restricted =
+            caller_info.filter(|caller_info| caller_info.is_restricted && level >= SESSION_QUOTAS);
+        if restricted.is_some_and(|caller_info| self.owners.is_at_quota(&caller_info.caller, free, capacity))
+        {
             return Applied::Expired;
         }
         if free == 0 {
@@ -600,22 +609,27 @@ impl Sessions {
             }
             self.end_next(level, call);
         }
-        let ends = self.time.after(Duration::from_millis(lifetime));
-        self.by_end.insert((ends, id), ());
-        let session = Session { lifetime, ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
+        let expires = self.time.after(Duration::from_millis(lifetime));
+        self.by_expiry.insert((expires, id), ());
+        let session = Session { lifetime, expires, oldest: 0, answers: SortedMap::new(), bytes: 0 };
         self.open.insert(id, Arc::new(session));
-        if let Some(stamp) = stamp {
-            self.owners.insert(id, stamp.caller);
+        if let Some(caller_info) = caller_info {
+            self.owners.insert(id, caller_info.caller);
         }
         Applied::Opened(id)
     }
 
     /// Advances the cluster time and removes expired sessions.
-    fn pass(&mut self, time: ClusterTime, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+    fn advance_time(
+        &mut self,
+        time: ClusterTime,
+        level: u16,
+        call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+    ) {
         self.time = self.time.max(time);
-        let most = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
-        for _ in 0..most {
-            if self.next_end().is_none_or(|ends| ends > self.time) {
+        let limit = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
+        for _ in 0..limit {
+            if self.next_end().is_none_or(|expires| expires > self.time) {
                 return;
             }
             self.end_next(level, call);
@@ -624,20 +638,20 @@ impl Sessions {
 
     /// Removes the session that expires first.
     fn end_next(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
-        let next = self.by_end.iter().next().map(|(next, ())| *next);
-        if let Some((ends, id)) = next {
-            self.end(ends, id, level, call);
+        let next = self.by_expiry.iter().next().map(|(next, ())| *next);
+        if let Some((expires, id)) = next {
+            self.end(expires, id, level, call);
         }
     }
 
     fn end(
         &mut self,
-        ends: ClusterTime,
+        expires: ClusterTime,
         id: LogIndex,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
-        self.by_end.remove(&(ends, id));
+        self.by_expiry.remove(&(expires, id));
         self.open.remove(&id);
         self.owners.remove(id);
         if level >= LEASES {
@@ -663,25 +677,25 @@ impl Sessions {
     }
 
     /// Restores the sessions from the part that is stored in a snapshot.
-    pub(crate) fn of_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
-        let by_end = open.iter().map(|(id, session)| ((session.ends, *id), ())).collect();
-        Sessions { time, open, by_end, owners: Owners::default() }
+    pub(crate) fn from_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
+        let by_expiry = open.iter().map(|(id, session)| ((session.expires, *id), ())).collect();
+        Sessions { time, open, by_expiry, owners: Owners::default() }
     }
 }
 
 impl Session {
-    fn remember(&mut self, number: u64, at: Position, answer: Bytes) {
+    fn cache_answer(&mut self, number: u64, at: Position, answer: Bytes) {
         self.bytes += answer.len();
         self.answers.insert(number, StoredAnswer { at, answer });
         while self.answers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
             || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
         {
             let (oldest, _) = self.answers.first_key_value().expect("a session above a limit has an answer");
-            self.forget_below(oldest.saturating_add(1));
+            self.discard_answers_below(oldest.saturating_add(1));
         }
     }
 
-    fn forget_below(&mut self, oldest: u64) {
+    fn discard_answers_below(&mut self, oldest: u64) {
         self.oldest = self.oldest.max(oldest);
         while let Some((_, first)) = self.answers.pop_first_if(|number, _| *number < self.oldest) {
             self.bytes -= first.answer.len();

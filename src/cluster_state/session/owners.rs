@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::stamp::Stamp;
+use super::caller::Stamp;
 use crate::application::access::Principal;
 use crate::base::features::SESSION_ADOPTION;
 use crate::base::id::LogIndex;
@@ -22,7 +22,7 @@ const RESERVE_DIVISOR: usize = 16;
 
 /// What an entry may do with a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Use {
+pub(super) enum Permission {
     Nothing,
     /// It extends the lifetime.
     Extension,
@@ -35,7 +35,7 @@ pub(super) enum Use {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Owners {
     /// The owner of each session, as far as the log has recorded it.
-    names: SharedMap<LogIndex, Principal>,
+    owner_by_session: SharedMap<LogIndex, Principal>,
     exceptions: Exceptions,
     /// Number of the sessions of each owner, without those that an operator has ended.
     counts: SharedMap<Principal, usize>,
@@ -57,20 +57,25 @@ impl Exceptions {
 
 impl Owners {
     /// Restores the owners from the [parts](Self::stored) in a snapshot.
-    pub(crate) fn restore(names: SharedMap<LogIndex, Principal>, exceptions: Exceptions) -> Owners {
+    pub(crate) fn restore(
+        owner_by_session: SharedMap<LogIndex, Principal>,
+        exceptions: Exceptions,
+    ) -> Owners {
         let mut counts = SharedMap::default();
-        for (_, owner) in names.iter().filter(|(session, _)| exceptions.ended.get(session).is_none()) {
+        for (_, owner) in
+            owner_by_session.iter().filter(|(session, _)| exceptions.ended.get(session).is_none())
+        {
             counts.change_or_insert(*owner, |count| *count += 1, || 1);
         }
-        Owners { names, exceptions, counts }
+        Owners { owner_by_session, exceptions, counts }
     }
 
     pub(crate) fn stored(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
-        (&self.names, &self.exceptions)
+        (&self.owner_by_session, &self.exceptions)
     }
 
     pub(super) fn owner_of(&self, session: LogIndex) -> Option<&Principal> {
-        self.names.get(&session)
+        self.owner_by_session.get(&session)
     }
 
     /// Returns the owner of a session, or else its claimant.
@@ -99,57 +104,57 @@ impl Owners {
     pub(super) fn admit(
         &mut self,
         session: LogIndex,
-        stamp: Option<&Stamp>,
+        caller_info: Option<&Stamp>,
         has_command: bool,
         level: u16,
-    ) -> Use {
+    ) -> Permission {
         if self.is_ended(session) {
-            return Use::Nothing;
+            return Permission::Nothing;
         }
-        let Some(stamp) = stamp else { return Use::Full };
+        let Some(caller_info) = caller_info else { return Permission::Full };
         let owner = self.owner_of(session);
         if owner.is_some() || level < SESSION_ADOPTION {
-            return if stamp.may_use(owner) { Use::Full } else { Use::Nothing };
+            return if caller_info.may_use(owner) { Permission::Full } else { Permission::Nothing };
         }
-        if !stamp.is_restricted {
-            self.insert(session, stamp.caller);
-            return Use::Full;
+        if !caller_info.is_restricted {
+            self.insert(session, caller_info.caller);
+            return Permission::Full;
         }
         match self.exceptions.claims.get(&session) {
-            _ if !has_command => Use::Extension,
-            Some(claimant) if *claimant == stamp.caller => Use::Full,
-            Some(_) => Use::Nothing,
+            _ if !has_command => Permission::Extension,
+            Some(claimant) if *claimant == caller_info.caller => Permission::Full,
+            Some(_) => Permission::Nothing,
             None => {
-                self.exceptions.claims.insert(session, stamp.caller);
-                Use::Claim
+                self.exceptions.claims.insert(session, caller_info.caller);
+                Permission::Claim
             }
         }
     }
 
     /// Gives a session its owner.
     pub(super) fn insert(&mut self, session: LogIndex, owner: Principal) {
-        self.names.insert(session, owner);
+        self.owner_by_session.insert(session, owner);
         self.counts.change_or_insert(owner, |count| *count += 1, || 1);
     }
 
     /// Records that an operator has ended a session.
     pub(super) fn end(&mut self, session: LogIndex) {
         if self.exceptions.ended.insert(session, ()).is_none() {
-            self.uncount(session);
+            self.decrement_count(session);
         }
     }
 
     /// Forgets a session that has left the table.
     pub(super) fn remove(&mut self, session: LogIndex) {
         if self.exceptions.ended.remove(&session).is_none() {
-            self.uncount(session);
+            self.decrement_count(session);
         }
         self.exceptions.claims.remove(&session);
-        self.names.remove(&session);
+        self.owner_by_session.remove(&session);
     }
 
-    fn uncount(&mut self, session: LogIndex) {
-        let Some(owner) = self.names.get(&session) else { return };
+    fn decrement_count(&mut self, session: LogIndex) {
+        let Some(owner) = self.owner_by_session.get(&session) else { return };
         match self.counts.get_mut(owner) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => _ = self.counts.remove(owner),

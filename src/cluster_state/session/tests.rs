@@ -119,7 +119,7 @@ fn snapshot_contains_sessions_and_their_cached_responses() {
     let session = counter.open(0, 60);
     let first = counter.apply(1, &once(session, 1, 0));
     let table = codec::encode(&counter.sessions.table());
-    let sessions = Sessions::of_table(codec::decode_state(&table).unwrap());
+    let sessions = Sessions::from_table(codec::decode_state(&table).unwrap());
     assert_eq!(sessions, counter.sessions);
     counter.sessions = sessions;
     let again = counter.apply(2, &once(session, 1, 0));
@@ -335,10 +335,11 @@ fn full(level: u16) -> Leases {
     let most = to_u64(LEASES_MAX);
     let open = (1..=most).map(|id| {
         let ends = ClusterTime(2 * most - id);
-        let session = Session { lifetime: 10_000, ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
+        let session =
+            Session { lifetime: 10_000, expires: ends, oldest: 0, answers: SortedMap::new(), bytes: 0 };
         (LogIndex::new(id), Arc::new(session))
     });
-    let sessions = Sessions::of_table((ClusterTime(0), open.collect()));
+    let sessions = Sessions::from_table((ClusterTime(0), open.collect()));
     Leases { sessions, index: most, ..Leases::at_level(level) }
 }
 
@@ -391,8 +392,8 @@ const OPEN: Proposal = Proposal::Open { lifetime: Duration::from_secs(10) };
 
 impl Leases {
     fn apply_restricted(&mut self, millis: u64, client: &str, proposal: &Proposal) -> Applied {
-        let stamp = Stamp { caller: client.parse().unwrap(), is_restricted: true };
-        self.apply_entry(&proposal.seal_into(&mut BytesMut::new(), ClusterTime(millis), Some(&stamp)))
+        let caller_info = Stamp { caller: client.parse().unwrap(), is_restricted: true };
+        self.apply_entry(&proposal.seal_into(&mut BytesMut::new(), ClusterTime(millis), Some(&caller_info)))
     }
 
     fn open_all(&mut self, client: &str) -> Vec<LogIndex> {

@@ -254,21 +254,21 @@ impl Membership {
     /// Returns whether `nodes` contain a majority of the voters, and of the outgoing voters if there are any.
     #[must_use]
     pub fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let holds = |part: &BTreeSet<NodeId>| part.intersection(nodes).count() * 2 > part.len();
-        holds(&self.0.voters) && (self.0.outgoing.is_empty() || holds(&self.0.outgoing))
+        let has_majority = |part: &BTreeSet<NodeId>| part.intersection(nodes).count() * 2 > part.len();
+        has_majority(&self.0.voters) && (self.0.outgoing.is_empty() || has_majority(&self.0.outgoing))
     }
 
     /// Returns whether the sets of voters, learners and former members are consistent with each other.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        let decides = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
-        let gone = |node: &NodeId| self.0.removed.contains(node) || self.0.suspended.contains_key(node);
-        let stay = self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next);
+        let is_voter = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
+        let is_former = |node: &NodeId| self.0.removed.contains(node) || self.0.suspended.contains_key(node);
+        let remaining = self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next);
         !self.0.voters.is_empty()
-            && self.0.learners.iter().all(|node| !decides(node))
+            && self.0.learners.iter().all(|node| !is_voter(node))
             && self.0.learners_next.iter().all(|node| self.0.outgoing.contains(node))
             && self.0.learners_next.is_disjoint(&self.0.voters)
-            && !stay.into_iter().any(gone)
+            && !remaining.into_iter().any(is_former)
             && self.members().count() <= MEMBERS_MAX
     }
 
@@ -297,7 +297,7 @@ impl Membership {
             next.0.outgoing.clone_from(&self.0.voters);
         }
         for step in steps {
-            next.take(*step, term)?;
+            next.apply_step(*step, term)?;
         }
         if next.0.voters.is_empty() {
             return Err(ChangeError::NoVoters);
@@ -309,7 +309,7 @@ impl Membership {
         Ok(next)
     }
 
-    fn take(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
+    fn apply_step(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
         match step {
             Step::AddLearner(node) => {
                 if self.0.removed.contains(&node) {
@@ -334,19 +334,19 @@ impl Membership {
                 if !self.0.voters.remove(&node) {
                     return Err(ChangeError::NotAVoter(node));
                 }
-                let held_back = self.0.outgoing.contains(&node);
-                let learners = if held_back { &mut self.0.learners_next } else { &mut self.0.learners };
+                let is_outgoing = self.0.outgoing.contains(&node);
+                let learners = if is_outgoing { &mut self.0.learners_next } else { &mut self.0.learners };
                 learners.insert(node);
             }
             Step::Remove(node) => {
                 let was_suspended = self.0.suspended.remove(&node).is_some();
-                if !self.drop(node) && !was_suspended {
+                if !self.remove_member(node) && !was_suspended {
                     return Err(ChangeError::NotAMember(node));
                 }
                 self.0.removed.insert(node);
             }
             Step::Suspend(node) => {
-                if !self.drop(node) {
+                if !self.remove_member(node) {
                     return Err(ChangeError::NotAMember(node));
                 }
                 self.0.suspended.insert(node, term);
@@ -355,7 +355,7 @@ impl Membership {
         Ok(())
     }
 
-    fn drop(&mut self, node: NodeId) -> bool {
+    fn remove_member(&mut self, node: NodeId) -> bool {
         let was_voter = self.0.voters.remove(&node);
         self.0.learners.remove(&node) || was_voter
     }

@@ -61,9 +61,9 @@ fn several_voters_change_through_a_joint_membership() {
     assert!(!joint.is_quorum(&ids(&[1, 2])), "and the new ones");
     assert!(joint.is_quorum(&ids(&[2, 3])));
     assert_eq!(joint.after(&Change::one(Step::Promote(id(1))), term(2)), Err(ChangeError::UnderWay));
-    let left = joint.after(&Change::Leave, term(2)).unwrap();
-    assert_eq!((left.voters(), left.is_joint()), (&ids(&[2, 3, 4]), false));
-    assert_eq!(left.after(&Change::Leave, term(2)), Err(ChangeError::NotJoint));
+    let remaining = joint.after(&Change::Leave, term(2)).unwrap();
+    assert_eq!((remaining.voters(), remaining.is_joint()), (&ids(&[2, 3, 4]), false));
+    assert_eq!(remaining.after(&Change::Leave, term(2)), Err(ChangeError::NotJoint));
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn an_outgoing_voter_becomes_a_learner_when_the_joint_membership_is_left() {
     let demote_two = steps(&[Step::Demote(id(1)), Step::Demote(id(2))]);
     let joint = group(&[1, 2, 3]).after(&demote_two, term(2)).unwrap();
     assert_eq!(joint.learners(), &ids(&[]));
-    let left = joint.after(&Change::Leave, term(2)).unwrap();
-    assert_eq!((left.voters(), left.learners()), (&ids(&[3]), &ids(&[1, 2])));
+    let remaining = joint.after(&Change::Leave, term(2)).unwrap();
+    assert_eq!((remaining.voters(), remaining.learners()), (&ids(&[3]), &ids(&[1, 2])));
 }
 
 #[test]

@@ -25,8 +25,9 @@ impl Stamp {
 
     /// Splits an entry into its stamp and its record. One with a damaged stamp stays whole, and is then no record.
     pub(crate) fn split(entry: &[u8]) -> (Option<Stamp>, &[u8]) {
-        let stamp = entry.strip_prefix(&[KIND]).and_then(|rest| codec::decode_borrowed_prefix(rest).ok());
-        stamp.map_or((None, entry), |(stamp, length)| (Some(stamp), &entry[1 + length..]))
+        let caller_info =
+            entry.strip_prefix(&[KIND]).and_then(|rest| codec::decode_borrowed_prefix(rest).ok());
+        caller_info.map_or((None, entry), |(caller_info, length)| (Some(caller_info), &entry[1 + length..]))
     }
 
     pub(super) fn append_to(&self, buffer: &mut BytesMut) {

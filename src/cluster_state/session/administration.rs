@@ -87,7 +87,7 @@ impl Sessions {
                 id: *id,
                 owner: self.owners.user_of(*id).copied(),
                 lifetime: Duration::from_millis(session.lifetime),
-                remaining: session.ends.elapsed().saturating_sub(now.elapsed()),
+                remaining: session.expires.elapsed().saturating_sub(now.elapsed()),
                 is_ended: self.owners.is_ended(*id),
             });
         let rows = rows.filter(|row| match selector {
@@ -103,9 +103,9 @@ impl Sessions {
             let Some(session) = self.open.get_mut(id).map(Arc::make_mut) else { continue };
             self.owners.end(*id);
             if termination.release == Release::UnsafeImmediate {
-                self.by_end.remove(&(session.ends, *id));
-                session.ends = session.ends.min(self.time);
-                self.by_end.insert((session.ends, *id), ());
+                self.by_expiry.remove(&(session.expires, *id));
+                session.expires = session.expires.min(self.time);
+                self.by_expiry.insert((session.expires, *id), ());
             }
         }
     }
