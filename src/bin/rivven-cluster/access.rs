@@ -68,8 +68,9 @@ impl Cluster {
 impl Access {
     /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
     pub fn as_operator(&self) -> Access {
-        let is_there =
-            |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
+        let is_there = |key_stem: &PathBuf| {
+            ["pem", "key"].iter().all(|it| File::open(key_stem.with_extension(it)).is_ok())
+        };
         let beside = Some(crate::file::operator(&self.config)).filter(is_there);
         let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
         Access { operator: self.operator.clone().or(beside), ..self.clone() }
@@ -77,10 +78,10 @@ impl Access {
 
     /// Reads the files that the options name.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
-        let own = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
-        let is_node = !ClientFile::is_at(&self.config) && (own.is_none() || self.config.exists());
+        let client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
+        let is_node = !ClientFile::is_at(&self.config) && (client_file.is_none() || self.config.exists());
         if !is_node {
-            let path = own.unwrap_or(&self.config);
+            let path = client_file.unwrap_or(&self.config);
             if *path != self.config && self.config != Path::new(crate::file::default()) {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
@@ -88,15 +89,15 @@ impl Access {
                 });
             }
             let mut files = CredentialFiles::single(path);
-            if let (None, Some(holder)) = (own, &self.operator) {
-                [files.certificate, files.key] = ["pem", "key"].map(|it| holder.with_added_extension(it));
+            if let (None, Some(key_stem)) = (client_file, &self.operator) {
+                [files.certificate, files.key] = ["pem", "key"].map(|it| key_stem.with_added_extension(it));
             }
             let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
             return Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None });
         }
         let node = crate::file::read(&self.config)?;
         let tls = &node.runnable.tls;
-        let files = self.operator.as_ref().map_or_else(|| tls.files(), |holder| files_of(holder, tls));
+        let files = self.operator.as_ref().map_or_else(|| tls.files(), |key_stem| files_of(key_stem, tls));
         let credentials = match self.operator {
             Some(_) => node.settings.credentials(&self.config, &files)?,
             None => node.credentials()?,
@@ -130,10 +131,11 @@ impl Access {
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         let Some(file) = node else { return Ok(client) };
-        let asks = client.clone();
+        let background_client = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.
-            let _ = asks.members_of_any_node().await.map(|members| file.remember_members(&members));
+            let _ =
+                background_client.members_of_any_node().await.map(|members| file.remember_members(&members));
         });
         Ok(client)
     }
@@ -147,16 +149,16 @@ impl Access {
     }
 
     fn partition_settings(&self, node: NodeFile) -> Result<PartitionSettings, Failure> {
-        let given = node.settings.partitioning.ok_or_else(|| {
+        let section = node.settings.partitioning.ok_or_else(|| {
             Failure(format!(
                 "{}: cluster.partitioning: missing; add this section to the file, because the node hosts no partitions without it",
                 self.config.display()
             ))
         })?;
         Ok(PartitionSettings {
-            virtual_nodes: given.virtual_nodes,
-            replication_factor: given.replication_factor,
-            min_in_sync: given.min_in_sync,
+            virtual_nodes: section.virtual_nodes,
+            replication_factor: section.replication_factor,
+            min_in_sync: section.min_in_sync,
         })
     }
 }

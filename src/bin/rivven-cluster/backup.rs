@@ -38,7 +38,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
-    place: DataDirOptions,
+    data_dir: DataDirOptions,
     /// File to create; it must not exist. `-` is standard output.
     #[arg(long, value_name = "FILE", value_parser = |text: &str| Ok::<_, String>(PathBuf::from(text)))]
     out: PathBuf,
@@ -136,9 +136,11 @@ impl From<OnlineFailure> for Failure {
 
 impl Options {
     async fn save(&self, out: Option<&Path>) -> Result<(Source, Report), Failure> {
-        let Some(config) = self.place.config() else { return Ok((Source::StoppedNode, self.of_node(out)?)) };
+        let Some(config) = self.data_dir.config() else {
+            return Ok((Source::StoppedNode, self.back_up_stopped_node(out)?));
+        };
         if let Some(node) = self.stopped_node(config)? {
-            match self.of_cluster_without(&node, out).await {
+            match self.back_up_other_members(&node, out).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
                 Err(OnlineFailure::Incomplete(failure))
@@ -150,13 +152,13 @@ impl Options {
                     if is_stopped(&node) =>
                 {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
-                    return Ok((Source::StoppedNode, self.of_node(out)?));
+                    return Ok((Source::StoppedNode, self.back_up_stopped_node(out)?));
                 }
                 // The node has started meanwhile.
                 Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
-        Ok((Source::Cluster, self.of_cluster(&self.client(&self.addresses)?, out).await?))
+        Ok((Source::Cluster, self.back_up_cluster(&self.client(&self.addresses)?, out).await?))
     }
 
     /// Returns the node whose data directory may be saved if the cluster is unavailable.
@@ -168,7 +170,11 @@ impl Options {
     }
 
     /// Backs up the cluster of a stopped node, if its other members have a quorum.
-    async fn of_cluster_without(&self, node: &NodeFile, out: Option<&Path>) -> Result<Report, OnlineFailure> {
+    async fn back_up_other_members(
+        &self,
+        node: &NodeFile,
+        out: Option<&Path>,
+    ) -> Result<Report, OnlineFailure> {
         let unavailable = |reason: String| OnlineFailure::Unavailable(Failure(reason));
         let mut others = node.addresses();
         others.retain(|address| *address != node.runnable.advertise_address);
@@ -176,25 +182,25 @@ impl Options {
             return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
         }
         let client = self.client(&others).map_err(OnlineFailure::Unavailable)?;
-        let patience = QUORUM_TIMEOUT.min(self.timeout);
+        let time_limit = QUORUM_TIMEOUT.min(self.timeout);
         // This read is linearizable, so only a leader with a quorum answers it.
-        let reason = match timeout(patience, client.metadata()).await {
+        let reason = match timeout(time_limit, client.metadata()).await {
             // Scripts on a host without an operator certificate rely on getting the records of its node.
             Ok(Ok((_, metadata)))
                 if self.uses_node_certificate(&node.path) && has_only_copy(node, &metadata) =>
             {
                 "only the stopped node has all records of some partitions".to_owned()
             }
-            Ok(Ok(_)) => return self.of_cluster(&client, out).await,
+            Ok(Ok(_)) => return self.back_up_cluster(&client, out).await,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no quorum answers within {} s", patience.as_secs_f64()),
+            Err(_) => format!("no quorum answers within {} s", time_limit.as_secs_f64()),
         };
         client.close();
         Err(unavailable(reason))
     }
 
-    async fn of_cluster(&self, client: &Client, out: Option<&Path>) -> Result<Report, OnlineFailure> {
-        let mut stream = Stream { out: tokio::io::stdout(), has_begun: false };
+    async fn back_up_cluster(&self, client: &Client, out: Option<&Path>) -> Result<Report, OnlineFailure> {
+        let mut stream = TrackedStdout { out: tokio::io::stdout(), has_begun: false };
         tokio::spawn(announce_leaderless(client.clone()));
         let report = match out {
             Some(path) => client.back_up_to_file(path, self.on_gap()).await,
@@ -227,8 +233,8 @@ impl Options {
 
     /// Opens a client for the `members`, or for those of the configuration file if there are none.
     fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
-        let config = self.place.config().unwrap_or(Path::new(file::default()));
-        let holder = self.operator.clone().unwrap_or_else(|| file::operator(config));
+        let config = self.data_dir.config().unwrap_or(Path::new(file::default()));
+        let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config));
         if let Some(path) =
             [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
         {
@@ -242,22 +248,22 @@ impl Options {
             }
             return Ok(client);
         }
-        let certificate = holder.with_added_extension("pem");
-        let key = holder.with_added_extension("key");
-        let is_of_node = self.uses_node_certificate(config);
-        if !certificate.exists() && !is_of_node {
+        let certificate = key_stem.with_added_extension("pem");
+        let key = key_stem.with_added_extension("key");
+        let uses_node_certificate = self.uses_node_certificate(config);
+        if !certificate.exists() && !uses_node_certificate {
             return Err(Failure(format!(
                 "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator",
                 certificate.display()
             )));
         }
         if !members.is_empty() && !config.exists() {
-            let files = CredentialFiles { authority: holder.with_file_name("ca.pem"), certificate, key };
+            let files = CredentialFiles { authority: key_stem.with_file_name("ca.pem"), certificate, key };
             return self.open(files, members.to_vec());
         }
         let node = file::read(config)?;
         let tls = &node.runnable.tls;
-        let files = if is_of_node { tls.files() } else { file::files_of(&holder, tls) };
+        let files = if uses_node_certificate { tls.files() } else { file::files_of(&key_stem, tls) };
         let client =
             self.open(files, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
         node.direct(&client);
@@ -273,9 +279,9 @@ impl Options {
         Ok(client)
     }
 
-    fn of_node(&self, out: Option<&Path>) -> Result<Report, Failure> {
+    fn back_up_stopped_node(&self, out: Option<&Path>) -> Result<Report, Failure> {
         let on_gap = self.on_gap();
-        let (path, owner) = self.place.find()?;
+        let (path, owner) = self.data_dir.find()?;
         let mut storage = open(&path, &owner)?;
         let written = match out {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
@@ -288,8 +294,8 @@ impl Options {
     }
 
     fn explain(&self, error: BackupError) -> Failure {
-        let is_of_file = matches!(error, BackupError::Io(_));
-        if is_of_file { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
+        let is_io_error = matches!(error, BackupError::Io(_));
+        if is_io_error { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
     }
 }
 
@@ -327,12 +333,12 @@ fn is_stopped(node: &NodeFile) -> bool {
 }
 
 /// The standard output. Once a backup has begun on it, no other can take its place.
-struct Stream {
+struct TrackedStdout {
     out: tokio::io::Stdout,
     has_begun: bool,
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for TrackedStdout {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.has_begun = true;
         Pin::new(&mut self.out).poll_write(cx, bytes)

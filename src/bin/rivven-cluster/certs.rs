@@ -38,33 +38,33 @@ pub struct Options {
 }
 
 pub fn make(options: &Options) -> Result<(), Failure> {
-    let folder = &options.out;
-    std::fs::create_dir_all(folder)
-        .map_err(|error| Failure(format!("cannot create {}: {error}", folder.display())))?;
-    let authority = if Authority::exists(folder) {
-        let authority = Authority::read(folder)?;
+    let directory = &options.out;
+    std::fs::create_dir_all(directory)
+        .map_err(|error| Failure(format!("cannot create {}: {error}", directory.display())))?;
+    let authority = if Authority::exists(directory) {
+        let authority = Authority::read(directory)?;
         if let Some(name) = authority.name().filter(|name| name != options.cluster.as_str()) {
             return Err(Failure(format!(
                 "the CA in {} belongs to cluster {name:?}, whose client and operator certificates would be \
                  overwritten; use another directory for cluster {:?}",
-                folder.display(),
+                directory.display(),
                 options.cluster.as_str(),
             )));
         }
-        Authority::protect(folder)?;
-        println!("using the CA in {}", folder.display());
+        Authority::protect(directory)?;
+        println!("using the CA in {}", directory.display());
         authority
-    } else if let Some(lone) =
-        ["ca.pem", "ca.key"].map(|name| folder.join(name)).iter().find(|it| it.exists())
+    } else if let Some(existing) =
+        ["ca.pem", "ca.key"].map(|name| directory.join(name)).iter().find(|it| it.exists())
     {
         return Err(Failure(format!(
             "{} would be overwritten by a new CA; put both ca.pem and ca.key there, or use another directory",
-            lone.display()
+            existing.display()
         )));
     } else {
         let authority = Authority::generate(options.cluster.as_str())?;
-        authority.write(folder)?;
-        println!("created {} and ca.key; keep ca.key secret", folder.join("ca.pem").display());
+        authority.write(directory)?;
+        println!("created {} and ca.key; keep ca.key secret", directory.join("ca.pem").display());
         authority
     };
     for node in &options.nodes {
@@ -84,7 +84,7 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
         None => authority.issue(identity.clone())?,
     };
     let [certificate, key] = ["pem", "key"].map(|extension| options.out.join(name).with_extension(extension));
-    if is_public(&key) {
+    if is_world_readable(&key) {
         std::fs::set_permissions(&key, Permissions::from_mode(0o600)).map_err(|error| {
             Failure(format!("every user can read {}, and its mode cannot be changed: {error}", key.display()))
         })?;
@@ -99,6 +99,6 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
 }
 
 /// Returns whether every user may read a file.
-pub fn is_public(path: &Path) -> bool {
+pub fn is_world_readable(path: &Path) -> bool {
     path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0)
 }

@@ -18,7 +18,7 @@ use crate::plural::counted;
 use crate::waiting::announced;
 
 /// Time after which the answer can only have come from another name server than the first.
-const SLOW: Duration = Duration::from_secs(2);
+const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 
 /// Validate a configuration file and print the effective settings.
 ///
@@ -50,12 +50,12 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
     let mut problems = 0;
     let names = announced("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
-    for (what, found) in check_host(&file, credentials).into_iter().chain(names) {
+    for (subject, found) in check_host(&file, credentials).into_iter().chain(names) {
         match found {
-            Ok(found) => eprintln!("{what}: {found}"),
+            Ok(found) => eprintln!("{subject}: {found}"),
             Err(problem) => {
                 problems += 1;
-                eprintln!("PROBLEM    {what}: {problem}");
+                eprintln!("PROBLEM    {subject}: {problem}");
             }
         }
     }
@@ -69,10 +69,10 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 pub async fn warn(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
-    let names = timeout(SLOW, check_names(&file, Duration::MAX)).await.unwrap_or_default();
-    for (what, found) in check_host(&file, Ok(credentials)).into_iter().chain(names) {
+    let names = timeout(SLOW_LOOKUP, check_names(&file, Duration::MAX)).await.unwrap_or_default();
+    for (subject, found) in check_host(&file, Ok(credentials)).into_iter().chain(names) {
         if let Some(problem) = found.err() {
-            eprintln!("warning: {what}: {problem}");
+            eprintln!("warning: {subject}: {problem}");
         }
     }
 }
@@ -105,7 +105,7 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
     if let Some(address) = settings.metrics_address {
         findings.push((
             format!("metrics_address {address}"),
-            port(address, |it| TcpListener::bind(on_any_host(it)).map(drop)),
+            port(address, |it| TcpListener::bind(without_missing_ipv6(it)).map(drop)),
         ));
     }
     let data = data.map_or_else(
@@ -125,14 +125,14 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
 }
 
 /// Replaces `[::]`, which a node also accepts on a host without IPv6.
-fn on_any_host(address: SocketAddr) -> SocketAddr {
+fn without_missing_ipv6(address: SocketAddr) -> SocketAddr {
     let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
     if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
 }
 
 /// Checks that this host has the IP address of `address`.
 pub fn is_local(address: SocketAddr) -> Result<(), String> {
-    let bound = UdpSocket::bind((on_any_host(address).ip(), 0));
+    let bound = UdpSocket::bind((without_missing_ipv6(address).ip(), 0));
     bound.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
 }
 
@@ -174,17 +174,17 @@ fn check_writable(path: &Path) -> Result<(), String> {
     })
 }
 
-async fn check_names(file: &NodeFile, patience: Duration) -> Vec<Finding> {
+async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     let NodeFile { settings, runnable: own, .. } = file;
-    let gossips_with = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
-    let peers = settings.peers.iter().chain(gossips_with).map(|peer| (format!("peer {peer}"), peer));
+    let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
+    let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));
     let advertised = format!("advertise_address {}", own.advertise_address);
     let names = file.own_address().ok().map(|own| (advertised.clone(), own)).into_iter().chain(peers);
-    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, patience));
-    let lookups: Vec<_> = names.map(|(what, name)| (what, look_up(name))).collect();
+    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
+    let lookups: Vec<_> = names.map(|(subject, name)| (subject, look_up(name))).collect();
     let mut findings = Vec::new();
-    for (what, lookup) in lookups {
-        findings.push((what, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
+    for (subject, lookup) in lookups {
+        findings.push((subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
     }
     let problem = if let Err(error) = file.own_address() {
         error.to_string()
@@ -206,10 +206,10 @@ async fn check_names(file: &NodeFile, patience: Duration) -> Vec<Finding> {
 }
 
 /// Resolves a name, and checks that it has an address of a family on which the node listens.
-async fn resolve(name: PeerName, bind: SocketAddr, patience: Duration) -> Result<String, String> {
+async fn resolve(name: PeerName, bind: SocketAddr, time_limit: Duration) -> Result<String, String> {
     let began = Instant::now();
-    let found = timeout(patience, SystemResolver.resolve(&name)).await;
-    let found = found.map_err(|_| format!("no name server answers within {} s", patience.as_secs_f64()))?;
+    let found = timeout(time_limit, SystemResolver.resolve(&name)).await;
+    let found = found.map_err(|_| format!("no name server answers within {} s", time_limit.as_secs_f64()))?;
     let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
     let fits =
         |address: &SocketAddr| bind.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind.is_ipv4();
@@ -223,5 +223,5 @@ async fn resolve(name: PeerName, bind: SocketAddr, patience: Duration) -> Result
     }
     let took = began.elapsed();
     let slow = format!(" (after {} s: is the first name server down?)", took.as_secs());
-    Ok(found.join(", ") + if took > SLOW { &slow } else { "" })
+    Ok(found.join(", ") + if took > SLOW_LOOKUP { &slow } else { "" })
 }

@@ -1,7 +1,7 @@
 //! Hostile load for `bench --under-attack`: unauthenticated peers and misbehaving clients.
 //!
 //! The attackers run in the client process and share the nodes' cores, so the measured slowdown includes their own
-//! work. Each node gets [`ATTACKERS`] of them, and each acts at most once per [`PACE`].
+//! work. Each node gets [`ATTACKERS`] of them, and each acts at most once per [`ACTION_INTERVAL`].
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::output::Failure;
 /// Number of attackers for each node.
 const ATTACKERS: usize = 4;
 /// Minimum interval between two actions of an attacker.
-const PACE: Duration = Duration::from_millis(20);
+const ACTION_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of datagrams per action: 6,000 per second on all nodes together.
 const DATAGRAMS: usize = 10;
 /// Number of requests per action.
@@ -51,36 +51,39 @@ pub enum Attack {
 /// The running attackers.
 pub struct Attackers {
     tasks: JoinSet<Option<()>>,
-    acts: Arc<AtomicU64>,
+    actions: Arc<AtomicU64>,
 }
 
 impl Attackers {
     /// Starts the attack on all nodes.
     pub fn start(cluster: &Cluster, attack: Attack) -> Result<Attackers, Failure> {
         let (certificate, key) = cluster.client_files("attacker")?;
-        let known = (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
-        let config = config(&cluster.folder().join("ca.pem"), known)?;
+        let identity = (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
+        let config = config(&cluster.folder().join("ca.pem"), identity)?;
         let mut tasks = JoinSet::new();
-        let acts = Arc::new(AtomicU64::new(0));
+        let actions = Arc::new(AtomicU64::new(0));
         for address in cluster.addresses() {
             for _ in 0..ATTACKERS {
-                let attacker =
-                    Attacker { address: address.parse()?, config: config.clone(), acts: Arc::clone(&acts) };
+                let attacker = Attacker {
+                    address: address.parse()?,
+                    config: config.clone(),
+                    actions: Arc::clone(&actions),
+                };
                 tasks.spawn(attacker.run(attack));
             }
         }
-        Ok(Attackers { tasks, acts })
+        Ok(Attackers { tasks, actions })
     }
 
     /// Stops the attackers. Returns the number of their actions.
     pub async fn stop(mut self) -> u64 {
         self.tasks.shutdown().await;
-        self.acts.load(Ordering::Relaxed)
+        self.actions.load(Ordering::Relaxed)
     }
 }
 
 /// Returns the configuration for connections with or without a certificate.
-fn config(authority: &Path, known: Option<(&Path, &Path)>) -> Result<ClientConfig, Failure> {
+fn config(authority: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority)?)?;
     #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
@@ -88,7 +91,7 @@ fn config(authority: &Path, known: Option<(&Path, &Path)>) -> Result<ClientConfi
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots);
-    let mut tls = match known {
+    let mut tls = match identity {
         None => tls.with_no_client_auth(),
         Some((certificate, key)) => tls.with_client_auth_cert(
             vec![CertificateDer::from_pem_file(certificate)?],
@@ -102,7 +105,7 @@ fn config(authority: &Path, known: Option<(&Path, &Path)>) -> Result<ClientConfi
 struct Attacker {
     address: SocketAddr,
     config: ClientConfig,
-    acts: Arc<AtomicU64>,
+    actions: Arc<AtomicU64>,
 }
 
 impl Attacker {
@@ -111,10 +114,10 @@ impl Attacker {
         let mut endpoint = Endpoint::client("127.0.0.1:0".parse().ok()?).ok()?;
         endpoint.set_default_client_config(self.config.clone());
         let socket = UdpSocket::bind("127.0.0.1:0").ok()?;
-        let mut pace = interval(PACE);
+        let mut ticker = interval(ACTION_INTERVAL);
         loop {
-            pace.tick().await;
-            self.acts.fetch_add(1, Ordering::Relaxed);
+            ticker.tick().await;
+            self.actions.fetch_add(1, Ordering::Relaxed);
             if attack == Attack::Datagrams {
                 // A full buffer drops them.
                 for _ in 0..DATAGRAMS {
@@ -126,27 +129,27 @@ impl Attacker {
             // When the node closes the connection, the attacker connects again.
             let _ = match attack {
                 Attack::Strangers | Attack::Datagrams => Some(_ = connection.closed().await),
-                Attack::Nonsense => nonsense(&connection).await,
-                Attack::Streams => self.streams(&connection).await,
+                Attack::Nonsense => send_garbage(&connection).await,
+                Attack::Streams => self.abandon_streams(&connection).await,
                 Attack::Trickle => self.trickle(&connection).await,
-                Attack::Unread => self.unread(&connection).await,
+                Attack::Unread => self.send_without_reading(&connection).await,
             };
         }
     }
 
     async fn dial(&self, endpoint: &Endpoint) -> Option<Connection> {
-        let dialled = endpoint.connect(self.address, &format!("{CLUSTER}.rivven")).ok()?;
-        timeout(Duration::from_secs(5), dialled).await.ok()?.ok()
+        let connecting = endpoint.connect(self.address, &format!("{CLUSTER}.rivven")).ok()?;
+        timeout(Duration::from_secs(5), connecting).await.ok()?.ok()
     }
 
-    async fn streams(&self, connection: &Connection) -> Option<()> {
-        let mut pace = interval(PACE);
+    async fn abandon_streams(&self, connection: &Connection) -> Option<()> {
+        let mut ticker = interval(ACTION_INTERVAL);
         loop {
-            pace.tick().await;
+            ticker.tick().await;
             for _ in 0..REQUESTS {
                 let (mut send, _) = connection.open_bi().await.ok()?;
                 send.write_all(&[1]).await.ok()?;
-                self.acts.fetch_add(1, Ordering::Relaxed);
+                self.actions.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -156,28 +159,28 @@ impl Attacker {
         let frame = Frame::Request { id: 1, request: Request::Status }.encode().ok()?;
         for byte in frame.iter().cycle() {
             send.write_all(&[*byte]).await.ok()?;
-            self.acts.fetch_add(1, Ordering::Relaxed);
-            sleep(PACE).await;
+            self.actions.fetch_add(1, Ordering::Relaxed);
+            sleep(ACTION_INTERVAL).await;
         }
         None
     }
 
-    async fn unread(&self, connection: &Connection) -> Option<()> {
+    async fn send_without_reading(&self, connection: &Connection) -> Option<()> {
         let (mut send, _receive) = connection.open_bi().await.ok()?;
-        let mut pace = interval(PACE);
+        let mut ticker = interval(ACTION_INTERVAL);
         for id in 0.. {
             if id % REQUESTS == 0 {
-                pace.tick().await;
+                ticker.tick().await;
             }
             let frame = Frame::Request { id, request: Request::Status }.encode().ok()?;
             send.write_all(&frame).await.ok()?;
-            self.acts.fetch_add(1, Ordering::Relaxed);
+            self.actions.fetch_add(1, Ordering::Relaxed);
         }
         None
     }
 }
 
-async fn nonsense(connection: &Connection) -> Option<()> {
+async fn send_garbage(connection: &Connection) -> Option<()> {
     let (mut send, _receive) = connection.open_bi().await.ok()?;
     send.write_all(&[0xa5; 1000]).await.ok()?;
     let _ = timeout(Duration::from_secs(5), connection.closed()).await;

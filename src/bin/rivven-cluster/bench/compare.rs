@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::load::Work;
+use super::load::Workload;
 use super::report::{Disk, Row};
 use super::{Bench, Options, PARTITIONING, measure_disk};
 use crate::cluster::Cluster;
@@ -56,10 +56,10 @@ struct Spread {
 }
 
 /// Measures all rows on nodes of this build and of `program`, and prints them.
-pub async fn compare(program: &Path, place: &Path, options: &Options) -> Result<(), Failure> {
+pub async fn compare(program: &Path, directory: &Path, options: &Options) -> Result<(), Failure> {
     let config = format!("{ELECTIONS}{PARTITIONING}");
-    let mut cluster = Cluster::start(place, &config).await?;
-    let mut other = Cluster::start_program(program, place, &config).await?;
+    let mut cluster = Cluster::start(directory, &config).await?;
+    let mut other = Cluster::start_program(program, directory, &config).await?;
     // The processes are stopped even after a failure.
     let result = measure(&cluster, &other, program, options).await;
     cluster.stop().await;
@@ -78,9 +78,9 @@ async fn measure(
     program: &Path,
     options: &Options,
 ) -> Result<Comparison, Failure> {
-    let of_other = |failure: Failure| Failure(format!("{}: {failure}", program.display()));
+    let blame_other = |failure: Failure| Failure(format!("{}: {failure}", program.display()));
     let mut bench = Bench::start(cluster, options).await?;
-    let mut other = Bench::start(other, options).await.map_err(of_other)?;
+    let mut other = Bench::start(other, options).await.map_err(blame_other)?;
     let against = program.display().to_string();
     let disk = measure_disk(cluster).await?;
     if !options.json {
@@ -92,18 +92,18 @@ async fn measure(
     }
     let mut rows = Vec::new();
     let timing = options.timing();
-    for (work, clients) in options.rows() {
+    for (workload, clients) in options.rows() {
         let mut turns = Vec::new();
         for turn in 0..options.turns {
             turns.push(if turn % 2 == 0 {
-                let row = bench.row(work, clients, timing).await?;
-                (row, other.row(work, clients, timing).await.map_err(of_other)?)
+                let row = bench.row(workload, clients, timing).await?;
+                (row, other.row(workload, clients, timing).await.map_err(blame_other)?)
             } else {
-                let other_row = other.row(work, clients, timing).await.map_err(of_other)?;
-                (bench.row(work, clients, timing).await?, other_row)
+                let other_row = other.row(workload, clients, timing).await.map_err(blame_other)?;
+                (bench.row(workload, clients, timing).await?, other_row)
             });
         }
-        let compared = Compared::new(work, clients, &turns);
+        let compared = Compared::new(workload, clients, &turns);
         if !options.json {
             println!("{compared}");
         }
@@ -114,10 +114,10 @@ async fn measure(
 
 impl Compared {
     /// Compares the two rows of each turn: the first one is that of this build.
-    fn new(work: Work, clients: u64, turns: &[(Row, Row)]) -> Compared {
+    fn new(workload: Workload, clients: u64, turns: &[(Row, Row)]) -> Compared {
         let spread = |value: fn(&(Row, Row)) -> f64| Spread::of(turns.iter().map(value).collect());
         Compared {
-            op: work.to_string(),
+            op: workload.to_string(),
             clients,
             ops_s: spread(|(row, _)| row.ops_s).median,
             other_ops_s: spread(|(_, other)| other.ops_s).median,
@@ -182,7 +182,7 @@ mod tests {
         };
         // The machine is half as fast in the second turn.
         let turns = [(row(90.0, 2.0), row(100.0, 1.0)), (row(45.0, 4.0), row(50.0, 2.0))];
-        let compared = Compared::new(Work::Write, 1, &turns);
+        let compared = Compared::new(Workload::Write, 1, &turns);
         assert_eq!((compared.ops_s, compared.other_ops_s), (67.5, 75.0));
         assert_eq!(compared.ratio, Spread { median: 0.9, lowest: 0.9, highest: 0.9 });
         assert_eq!(compared.cpu_ratio, Spread { median: 2.0, lowest: 2.0, highest: 2.0 });

@@ -41,11 +41,11 @@ impl Perf {
     pub async fn stop(mut self) -> Result<[u64; 4], Failure> {
         drop(self.0.stdin.take());
         let output = self.0.wait_with_output().await?;
-        events_in(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| failed("perf", &output))
+        parse_events(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| failed("perf", &output))
     }
 }
 
-fn events_in(report: &str) -> Option<[u64; 4]> {
+fn parse_events(report: &str) -> Option<[u64; 4]> {
     let count = |event| {
         let line = report.lines().find(|line| line.split(',').nth(2) == Some(event))?;
         line.split(',').next()?.parse().ok()
@@ -57,9 +57,9 @@ fn events_in(report: &str) -> Option<[u64; 4]> {
 pub struct Callgrind(tempfile::TempDir);
 
 impl Callgrind {
-    pub async fn new(place: &Path) -> Result<Callgrind, Failure> {
+    pub async fn new(directory: &Path) -> Result<Callgrind, Failure> {
         run("valgrind", &["--version".into()]).await?;
-        Ok(Callgrind(tempfile::Builder::new().prefix("rivven-").tempdir_in(place)?))
+        Ok(Callgrind(tempfile::Builder::new().prefix("rivven-").tempdir_in(directory)?))
     }
 
     /// Returns the words in front of the command line of such a process.
@@ -97,7 +97,7 @@ impl Callgrind {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok(totals_in(&profiles))
+        Ok(parse_totals(&profiles))
     }
 
     fn option(&self, option: &str, name: &str) -> OsString {
@@ -106,7 +106,7 @@ impl Callgrind {
 }
 
 /// Sums up the instructions and the allocations in profiles of callgrind's format.
-fn totals_in(profiles: &str) -> [u64; 2] {
+fn parse_totals(profiles: &str) -> [u64; 2] {
     let number = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
     let is_mimalloc = |function: &str| function.trim_start_matches('_').starts_with("mi_");
     let mut instructions = 0;
@@ -145,20 +145,24 @@ mod tests {
     fn perf_must_count_every_event() {
         let report = "29,,raw_syscalls:sys_enter,1,100.00,,\n3,,context-switches,1,100.00,,\n\
                       0,,syscalls:sys_enter_sendmsg,1,100.00,,\n51,,page-faults,1,100.00,,\n";
-        assert_eq!(events_in(report), Some([29, 3, 0, 51]));
-        assert_eq!(events_in(&report.replace("29", "<not supported>")), None);
-        assert_eq!(events_in(&report.replace("switches", "switches:u")), None, "they happen in the kernel");
+        assert_eq!(parse_events(report), Some([29, 3, 0, 51]));
+        assert_eq!(parse_events(&report.replace("29", "<not supported>")), None);
+        assert_eq!(
+            parse_events(&report.replace("switches", "switches:u")),
+            None,
+            "they happen in the kernel"
+        );
     }
 
     #[test]
     fn profiles_of_all_processes_add_up() {
         let profile = "fn=main\n0 7\ncfn=mi_malloc_aligned\ncalls=5 0\n0 90\ncfn=mi_free\ncalls=4 0\n0 40\ntotals: 137\n";
-        assert_eq!(totals_in(&profile.repeat(3)), [411, 15]);
+        assert_eq!(parse_totals(&profile.repeat(3)), [411, 15]);
     }
 
     #[test]
     fn allocation_counts_once() {
         let profile = "fn=main\ncfn=mi_realloc\ncalls=2 0\n0 9\nfn=mi_realloc\ncfn=_mi_malloc_generic\ncalls=2 0\n0 5\n";
-        assert_eq!(totals_in(profile), [0, 2]);
+        assert_eq!(parse_totals(profile), [0, 2]);
     }
 }

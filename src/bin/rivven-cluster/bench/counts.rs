@@ -20,9 +20,9 @@ use rivven_cluster::id::PeerName;
 use serde::Serialize;
 
 use super::counters::{Callgrind, Perf};
-use super::load::{Load, Work};
+use super::load::{Load, Workload};
 use super::pace::Plan;
-use super::report::in_float;
+use super::report::to_float;
 use super::{Options, connect};
 use crate::cluster::Cluster;
 use crate::output::Failure;
@@ -69,19 +69,19 @@ struct Tools {
 }
 
 /// Counts all rows on nodes of this build, and of `other` if there is one, and prints them.
-pub async fn count(other: Option<&Path>, place: &Path, options: &Options) -> Result<(), Failure> {
-    let tools = Tools::find(place).await?;
+pub async fn count(other: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
+    let tools = Tools::find(directory).await?;
     let mut others = match other {
         Some(other) => tools
-            .count(other, place, options)
+            .count(other, directory, options)
             .await
             .map_err(|failure| Failure(format!("{}: {failure}", other.display())))?,
         None => Vec::new(),
     }
     .into_iter();
-    let own = tools.count(&std::env::current_exe()?, place, options).await?;
-    let row = |((work, clients), counts): ((Work, u64), Counts)| Row {
-        op: work.to_string(),
+    let own = tools.count(&std::env::current_exe()?, directory, options).await?;
+    let row = |((workload, clients), counts): ((Workload, u64), Counts)| Row {
+        op: workload.to_string(),
         clients,
         counts,
         other_counts: others.next(),
@@ -100,12 +100,12 @@ pub async fn count(other: Option<&Path>, place: &Path, options: &Options) -> Res
 }
 
 impl Tools {
-    async fn find(place: &Path) -> Result<Tools, Failure> {
+    async fn find(directory: &Path) -> Result<Tools, Failure> {
         let perf = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
         if let Err(failure) = &perf {
             eprintln!("warning: {failure}; to count events in the kernel, install perf and run as root");
         }
-        let callgrind = Callgrind::new(place).await;
+        let callgrind = Callgrind::new(directory).await;
         if let Err(failure) = &callgrind {
             eprintln!("warning: {failure}; to count instructions and allocations, install Valgrind");
         }
@@ -115,7 +115,12 @@ impl Tools {
         Ok(Tools { has_perf: perf.is_ok(), callgrind: callgrind.ok() })
     }
 
-    async fn count(&self, program: &Path, place: &Path, options: &Options) -> Result<Vec<Counts>, Failure> {
+    async fn count(
+        &self,
+        program: &Path,
+        directory: &Path,
+        options: &Options,
+    ) -> Result<Vec<Counts>, Failure> {
         let mut rows = vec![Counts::default(); options.rows().len()];
         for callgrind in self.has_perf.then_some(None).into_iter().chain(self.callgrind.iter().map(Some)) {
             let (wrapper, timers) = callgrind.map(|tool| (tool.wrapper(), SLOW_TIMERS)).unwrap_or_default();
@@ -123,7 +128,7 @@ impl Tools {
             let config = |address: &PeerName| {
                 format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
             };
-            let mut cluster = Cluster::start_under(wrapper, program, place, &config).await?;
+            let mut cluster = Cluster::start_under(wrapper, program, directory, &config).await?;
             // The processes are stopped even after a failure.
             let result = count_rows(&mut cluster, callgrind, options, &mut rows).await;
             cluster.stop().await;
@@ -145,36 +150,36 @@ async fn count_rows(
     if let Some(callgrind) = callgrind {
         callgrind.send(&processes, "instrumentation on").await?;
     }
-    for ((work, clients), counts) in options.rows().into_iter().zip(rows) {
+    for ((workload, clients), counts) in options.rows().into_iter().zip(rows) {
         // The keep-alive packets of unused connections would count as work.
         let mut load = connect(cluster, options.connections.min(usize::try_from(clients)?), KEYS).await?;
         if let Some(callgrind) = callgrind {
-            run_bursts(&mut load, work, clients, ROW_MILLIS / 4).await?;
+            run_bursts(&mut load, workload, clients, ROW_MILLIS / 4).await?;
             callgrind.send(&processes, "zero").await?;
-            let operations = run_bursts(&mut load, work, clients, ROW_MILLIS).await?;
+            let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
             // A binary without symbols seems to allocate nothing.
-            let each = |count| (count > 0).then(|| in_float(count) / in_float(operations));
+            let each = |count| (count > 0).then(|| to_float(count) / to_float(operations));
             [counts.instructions, counts.allocations] = callgrind.dump(&processes).await?.map(each);
         } else {
             let operations = (5000 + 400 * clients).min(150_000);
-            load.run(work, clients, Plan::Requests(operations / 8)).await?;
+            load.run(workload, clients, Plan::Requests(operations / 8)).await?;
             let perf = Perf::start(&processes).await?;
-            load.run(work, clients, Plan::Requests(operations)).await?;
+            load.run(workload, clients, Plan::Requests(operations)).await?;
             [counts.system_calls, counts.context_switches, counts.datagrams, counts.page_faults] =
-                perf.stop().await?.map(|count| Some(in_float(count) / in_float(operations)));
+                perf.stop().await?.map(|count| Some(to_float(count) / to_float(operations)));
         }
     }
     Ok(())
 }
 
 /// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
-async fn run_bursts(load: &mut Load, work: Work, clients: u64, millis: u64) -> Result<u64, Failure> {
+async fn run_bursts(load: &mut Load, workload: Workload, clients: u64, millis: u64) -> Result<u64, Failure> {
     let period = 80 + clients;
     let bursts = millis.div_ceil(period);
     let mut schedule = tokio::time::interval(Duration::from_millis(period));
     schedule.tick().await;
     for _ in 0..bursts {
-        load.run(work, clients, Plan::Requests(clients)).await?;
+        load.run(workload, clients, Plan::Requests(clients)).await?;
         schedule.tick().await;
     }
     Ok(bursts * clients)

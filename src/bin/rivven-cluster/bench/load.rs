@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::machine;
-use super::pace::{Pace, Plan};
+use super::pace::{Pacer, Plan};
 use crate::output::Failure;
 
 /// Number of records in a topic that consumers read. They fit into the memory that a node has for recent records.
@@ -28,11 +28,11 @@ const RECORDS: u64 = 100_000;
 /// Size of a value in bytes.
 const VALUE_BYTES: usize = 256;
 /// Number of callers that write the keys and the records to be read.
-const FILLERS: u64 = 256;
+const PRELOAD_CALLERS: u64 = 256;
 
 /// Operation of the callers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Work {
+pub enum Workload {
     /// Set keys.
     Write,
     /// Read keys.
@@ -43,13 +43,13 @@ pub enum Work {
     Consume { partitions: u32 },
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Work::Write => f.write_str("write"),
-            Work::Read => f.write_str("read"),
-            Work::Produce { partitions } => write!(f, "produce/{partitions}"),
-            Work::Consume { partitions } => write!(f, "consume/{partitions}"),
+            Workload::Write => f.write_str("write"),
+            Workload::Read => f.write_str("read"),
+            Workload::Produce { partitions } => write!(f, "produce/{partitions}"),
+            Workload::Consume { partitions } => write!(f, "consume/{partitions}"),
         }
     }
 }
@@ -60,7 +60,7 @@ pub struct Load {
     /// Partition manager of each connection; empty before the first topic is created.
     managers: Vec<Arc<PartitionManager>>,
     /// Producers of each topic, one for each connection.
-    producers: SortedMap<Work, Vec<Arc<Producer>>>,
+    producers: SortedMap<Workload, Vec<Arc<Producer>>>,
     entropy: Seed,
     runs: u64,
     /// Number of keys.
@@ -118,12 +118,12 @@ impl Load {
     pub async fn fill(&self) -> Result<(), Failure> {
         let mut callers = JoinSet::new();
         let keys = self.keys;
-        for number in 0..FILLERS {
-            let client = of_caller(&self.connections, number)?;
-            let mut choices = self.entropy.stream("fill", number);
+        for number in 0..PRELOAD_CALLERS {
+            let client = item_for_caller(&self.connections, number)?;
+            let mut rng = self.entropy.stream("fill", number);
             callers.spawn(async move {
-                for key in (number..keys).step_by(usize::try_from(FILLERS)?) {
-                    write(&client, key, &mut choices).await?;
+                for key in (number..keys).step_by(usize::try_from(PRELOAD_CALLERS)?) {
+                    write(&client, key, &mut rng).await?;
                 }
                 Ok::<(), Failure>(())
             });
@@ -132,45 +132,53 @@ impl Load {
     }
 
     /// Runs `clients` callers. The first run with a topic creates it before the callers start.
-    pub async fn run(&mut self, work: Work, clients: u64, plan: Plan) -> Result<Measured, Failure> {
-        self.prepare(work).await?;
+    pub async fn run(&mut self, workload: Workload, clients: u64, plan: Plan) -> Result<Measured, Failure> {
+        self.prepare(workload).await?;
         self.runs += 1;
-        let pace = Pace::start(plan);
+        let pacer = Pacer::start(plan);
         let mut callers = JoinSet::new();
         let tally = Tally::new()?;
         for number in 0..clients {
-            let pace = Arc::clone(&pace);
+            let pacer = Arc::clone(&pacer);
             let tally = tally.clone();
-            let choices = self.entropy.child("run", self.runs).stream("caller", number);
-            match work {
-                Work::Write | Work::Read => {
+            let rng = self.entropy.child("run", self.runs).stream("caller", number);
+            match workload {
+                Workload::Write | Workload::Read => {
                     callers.spawn(call(
-                        of_caller(&self.connections, number)?,
-                        work,
+                        item_for_caller(&self.connections, number)?,
+                        workload,
                         self.keys,
-                        choices,
-                        pace,
+                        rng,
+                        pacer,
                         tally,
                     ));
                 }
-                Work::Produce { partitions } => {
-                    let producers = self.producers.get(&work).map(Vec::as_slice).unwrap_or_default();
-                    callers.spawn(produce(of_caller(producers, number)?, partitions, choices, pace, tally));
+                Workload::Produce { partitions } => {
+                    let producers = self.producers.get(&workload).map(Vec::as_slice).unwrap_or_default();
+                    callers.spawn(produce(
+                        item_for_caller(producers, number)?,
+                        partitions,
+                        rng,
+                        pacer,
+                        tally,
+                    ));
                 }
-                Work::Consume { partitions } => {
-                    let manager = of_caller(&self.managers, number)?;
-                    callers.spawn(consume(manager, topic(work), partitions, number, pace, tally));
+                Workload::Consume { partitions } => {
+                    let manager = item_for_caller(&self.managers, number)?;
+                    callers.spawn(consume(manager, topic(workload), partitions, number, pacer, tally));
                 }
             }
         }
         finish(callers).await?;
-        Ok(Measured { elapsed: pace.began.elapsed(), completed: tally.finish()? })
+        Ok(Measured { elapsed: pacer.began.elapsed(), completed: tally.finish()? })
     }
 
     /// Creates the topic of this work if it does not exist, and writes the records that consumers read.
-    async fn prepare(&mut self, work: Work) -> Result<(), Failure> {
-        let (Work::Produce { partitions } | Work::Consume { partitions }) = work else { return Ok(()) };
-        if self.producers.contains_key(&work) {
+    async fn prepare(&mut self, workload: Workload) -> Result<(), Failure> {
+        let (Workload::Produce { partitions } | Workload::Consume { partitions }) = workload else {
+            return Ok(());
+        };
+        if self.producers.contains_key(&workload) {
             return Ok(());
         }
         if self.managers.is_empty() {
@@ -182,28 +190,28 @@ impl Load {
         }
         let mut producers = Vec::new();
         for manager in &self.managers {
-            manager.create_topic(NewTopic::new(topic(work), partitions)).await?;
-            let producer = Producer::new(manager.clone(), topic(work), ProducerSettings::default());
+            manager.create_topic(NewTopic::new(topic(workload), partitions)).await?;
+            let producer = Producer::new(manager.clone(), topic(workload), ProducerSettings::default());
             producers.push(Arc::new(producer));
         }
-        if matches!(work, Work::Consume { .. }) {
+        if matches!(workload, Workload::Consume { .. }) {
             write_records(&producers, partitions, self.entropy).await?;
         }
-        self.producers.insert(work, producers);
+        self.producers.insert(workload, producers);
         Ok(())
     }
 }
 
 /// Returns the item of this caller. Callers share the items evenly.
-fn of_caller<T: Clone>(items: &[T], caller: u64) -> Result<T, Failure> {
-    let place = caller.checked_rem(u64::try_from(items.len())?).map(usize::try_from).transpose()?;
-    let item = place.and_then(|place| items.get(place));
+fn item_for_caller<T: Clone>(items: &[T], caller: u64) -> Result<T, Failure> {
+    let index = caller.checked_rem(u64::try_from(items.len())?).map(usize::try_from).transpose()?;
+    let item = index.and_then(|index| items.get(index));
     item.cloned().ok_or_else(|| Failure("the benchmark has no connection".to_owned()))
 }
 
 /// Returns the name of the topic. Names of topics contain no slash.
-fn topic(work: Work) -> String {
-    work.to_string().replace('/', "-")
+fn topic(workload: Workload) -> String {
+    workload.to_string().replace('/', "-")
 }
 
 /// Waits until all callers have ended, or one has failed.
@@ -217,17 +225,17 @@ async fn finish(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure
 /// Runs one caller, which has one operation in flight at a time.
 async fn call(
     client: Client,
-    work: Work,
+    workload: Workload,
     keys: u64,
-    mut choices: Stream,
-    pace: Arc<Pace>,
+    mut rng: Stream,
+    pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let mut now = Instant::now();
-    while let Some(began) = pace.next(now).await? {
-        let key = choices.below(keys);
-        if work == Work::Write {
-            write(&client, key, &mut choices).await?;
+    while let Some(began) = pacer.next(now).await? {
+        let key = rng.below(keys);
+        if workload == Workload::Write {
+            write(&client, key, &mut rng).await?;
         } else {
             read(&client, key).await?;
         }
@@ -240,14 +248,14 @@ async fn call(
 async fn produce(
     producer: Arc<Producer>,
     partitions: u32,
-    mut choices: Stream,
-    pace: Arc<Pace>,
+    mut rng: Stream,
+    pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let mut now = Instant::now();
-    while let Some(began) = pace.next(now).await? {
-        let partition = choices.below(partitions.into());
-        send(&producer, partition, &mut choices).await?;
+    while let Some(began) = pacer.next(now).await? {
+        let partition = rng.below(partitions.into());
+        send(&producer, partition, &mut rng).await?;
         now = tally.add(began, 1)?;
     }
     Ok(())
@@ -261,7 +269,7 @@ async fn consume(
     topic: String,
     partitions: u32,
     number: u64,
-    pace: Arc<Pace>,
+    pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let partitions = u64::from(partitions);
@@ -269,17 +277,17 @@ async fn consume(
     loop {
         let start = StartAt::Offset(Offset::default());
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
-        let mut left = (RECORDS - partition).div_ceil(partitions);
+        let mut remaining = (RECORDS - partition).div_ceil(partitions);
         let mut began = Instant::now();
-        while left > 0 {
-            if pace.next(Instant::now()).await?.is_none() {
+        while remaining > 0 {
+            if pacer.next(Instant::now()).await?.is_none() {
                 return Ok(());
             }
             match consumer.next().await {
                 Ok(records) => {
                     let count = u64::try_from(records.len())?;
                     began = tally.add(began, count)?;
-                    left = left.saturating_sub(count);
+                    remaining = remaining.saturating_sub(count);
                 }
                 // With very many consumers, a node may have no memory for an answer for this long. The latency of the
                 // poll includes all attempts.
@@ -291,16 +299,16 @@ async fn consume(
     }
 }
 
-/// Writes the records that consumers read, evenly to all partitions. Each of [`FILLERS`] callers has one record in
+/// Writes the records that consumers read, evenly to all partitions. Each of [`PRELOAD_CALLERS`] callers has one record in
 /// flight, as in a row of `produce`, so the batches are like those of that row.
 async fn write_records(producers: &[Arc<Producer>], partitions: u32, entropy: Seed) -> Result<(), Failure> {
     let mut callers = JoinSet::new();
-    for number in 0..FILLERS {
-        let producer = of_caller(producers, number)?;
-        let mut choices = entropy.stream("records", number);
+    for number in 0..PRELOAD_CALLERS {
+        let producer = item_for_caller(producers, number)?;
+        let mut rng = entropy.stream("records", number);
         callers.spawn(async move {
-            for record in (number..RECORDS).step_by(usize::try_from(FILLERS)?) {
-                send(&producer, record % u64::from(partitions), &mut choices).await?;
+            for record in (number..RECORDS).step_by(usize::try_from(PRELOAD_CALLERS)?) {
+                send(&producer, record % u64::from(partitions), &mut rng).await?;
             }
             Ok::<(), Failure>(())
         });
@@ -308,14 +316,14 @@ async fn write_records(producers: &[Arc<Producer>], partitions: u32, entropy: Se
     finish(callers).await
 }
 
-async fn send(producer: &Producer, partition: u64, choices: &mut Stream) -> Result<(), Failure> {
-    let record = Record { key: None, value: value(choices) };
+async fn send(producer: &Producer, partition: u64, rng: &mut Stream) -> Result<(), Failure> {
+    let record = Record { key: None, value: value(rng) };
     producer.send_to(u32::try_from(partition)?, record).await?;
     Ok(())
 }
 
-async fn write(client: &Client, key: u64, choices: &mut Stream) -> Result<(), Failure> {
-    let command = Command::Put { key: name(key), value: value(choices) };
+async fn write(client: &Client, key: u64, rng: &mut Stream) -> Result<(), Failure> {
+    let command = Command::Put { key: name(key), value: value(rng) };
     client.propose(command.encode()).await?;
     Ok(())
 }
@@ -328,9 +336,9 @@ async fn read(client: &Client, key: u64) -> Result<(), Failure> {
 }
 
 /// Draws a value of random bytes.
-fn value(choices: &mut Stream) -> Bytes {
+fn value(rng: &mut Stream) -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
-    choices.fill(&mut value);
+    rng.fill(&mut value);
     value.into()
 }
 

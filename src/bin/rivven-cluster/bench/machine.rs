@@ -41,12 +41,12 @@ fn cpu(path: &str) -> Result<f64, Failure> {
     Ok(ticks.ok_or_else(|| Failure(format!("cannot parse {path}")))? / TICKS_PER_SECOND)
 }
 
-/// Measures the disk under `folder`.
-pub fn measure_disk(folder: &Path, duration: Duration) -> Result<Disk, Failure> {
+/// Measures the disk under `directory`.
+pub fn measure_disk(directory: &Path, duration: Duration) -> Result<Disk, Failure> {
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
-            let path = folder.join(format!("probe-{number}"));
-            thread::spawn(move || write_over(&path, duration))
+            let path = directory.join(format!("probe-{number}"));
+            thread::spawn(move || overwrite_blocks(&path, duration))
         })
         .collect();
     let mut all = new_histogram()?;
@@ -58,7 +58,7 @@ pub fn measure_disk(folder: &Path, duration: Duration) -> Result<Disk, Failure> 
     Ok(Disk { p50_us: all.value_at_quantile(0.5), p99_us: all.value_at_quantile(0.99) })
 }
 
-fn write_over(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure> {
+fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let file = fs::File::options().write(true).create(true).truncate(true).open(path)?;
     let block = [0x5a; BLOCK_BYTES];
     let step = u64::try_from(BLOCK_BYTES)?;
@@ -68,8 +68,8 @@ fn write_over(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure
     file.sync_all()?;
     let mut latencies = new_histogram()?;
     let mut offset = 0;
-    let ends = Instant::now() + duration;
-    while Instant::now() < ends {
+    let deadline = Instant::now() + duration;
+    while Instant::now() < deadline {
         let began = Instant::now();
         write_and_sync(&file, offset, &block)?;
         latencies.record(u64::try_from(began.elapsed().as_micros())?)?;

@@ -27,7 +27,7 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
 
 use self::attack::{Attack, Attackers};
-use self::load::{Load, Measured, Work};
+use self::load::{Load, Measured, Workload};
 use self::pace::Plan;
 use self::report::{Baseline, Disk, Report, Row};
 use crate::cluster::Cluster;
@@ -40,7 +40,7 @@ const CONNECTIONS: usize = 16;
 /// Maximum time that a client waits for one operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Duration of the measurement of the disk alone.
-const DISK_SECONDS: Duration = Duration::from_secs(2);
+const DISK_PROBE_DURATION: Duration = Duration::from_secs(2);
 
 /// Operation to measure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -164,7 +164,7 @@ impl Options {
     }
 
     /// Returns the work and the number of callers of each row.
-    fn rows(&self) -> Vec<(Work, u64)> {
+    fn rows(&self) -> Vec<(Workload, u64)> {
         let mut all = vec![Operation::Write, Operation::Read, Operation::Produce];
         all.extend(self.allows_consumers().then_some(Operation::Consume));
         let operations = self.op.map_or(all, |op| vec![op]);
@@ -172,30 +172,33 @@ impl Options {
             .partitions
             .or(self.counts.then_some(6))
             .map_or(PARTITIONS.to_vec(), |partitions| vec![partitions]);
-        let of_topics = |work: fn(u32) -> Work| topics.iter().copied().map(work).collect::<Vec<Work>>();
+        let of_topics =
+            |workload: fn(u32) -> Workload| topics.iter().copied().map(workload).collect::<Vec<Workload>>();
         let works = operations.into_iter().flat_map(|operation| match operation {
-            Operation::Write => vec![Work::Write],
-            Operation::Read => vec![Work::Read],
-            Operation::Produce => of_topics(|partitions| Work::Produce { partitions }),
-            Operation::Consume => of_topics(|partitions| Work::Consume { partitions }),
+            Operation::Write => vec![Workload::Write],
+            Operation::Read => vec![Workload::Read],
+            Operation::Produce => of_topics(|partitions| Workload::Produce { partitions }),
+            Operation::Consume => of_topics(|partitions| Workload::Consume { partitions }),
         });
-        let counts = |work: Work| match (self.clients, work) {
+        let counts = |workload: Workload| match (self.clients, workload) {
             (Some(clients), _) => vec![clients],
             (None, _) if self.counts => vec![1, 256],
             (None, _) if self.rate.is_some() => vec![1000],
-            (None, Work::Consume { .. }) => CONSUMERS.to_vec(),
-            (None, Work::Write | Work::Read | Work::Produce { .. }) => CALLERS.to_vec(),
+            (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
+            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
         };
-        works.flat_map(|work| counts(work).into_iter().map(move |clients| (work, clients))).collect()
+        works
+            .flat_map(|workload| counts(workload).into_iter().map(move |clients| (workload, clients)))
+            .collect()
     }
 }
 
 pub async fn bench(options: &Options) -> Result<(), Failure> {
-    let place = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    if !place.is_dir() {
+    let directory = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    if !directory.is_dir() {
         return Err(Failure(format!(
             "{} is not a directory; create it, or pass another --dir",
-            place.display()
+            directory.display()
         )));
     }
     if options.op == Some(Operation::Consume) && !options.allows_consumers() {
@@ -218,15 +221,15 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     };
     let against = options.against.as_ref().map(find).transpose()?;
     if options.counts {
-        return counts::count(against.as_deref(), &place, options).await;
+        return counts::count(against.as_deref(), &directory, options).await;
     }
     if let Some(program) = &against {
-        return compare::compare(program, &place, options).await;
+        return compare::compare(program, &directory, options).await;
     }
-    let mut cluster = Cluster::start(&place, &format!("{PARTITIONING}{MEMORY}")).await?;
+    let mut cluster = Cluster::start(&directory, &format!("{PARTITIONING}{MEMORY}")).await?;
     let mut unrecorded = None;
     if options.recorder_cost {
-        unrecorded = Some(Cluster::start(&place, &format!("{PARTITIONING}{MEMORY}{NO_RECORDER}")).await?);
+        unrecorded = Some(Cluster::start(&directory, &format!("{PARTITIONING}{MEMORY}{NO_RECORDER}")).await?);
     }
     // The processes are stopped even after a failure.
     let result = measure(&cluster, unrecorded.as_ref(), options).await;
@@ -257,8 +260,8 @@ impl<'a> Bench<'a> {
         Ok(Bench { cluster, operator, load })
     }
 
-    async fn row(&mut self, work: Work, clients: u64, timing: Timing) -> Result<Row, Failure> {
-        measure_row(self.cluster, &self.operator, &mut self.load, work, clients, timing).await
+    async fn row(&mut self, workload: Workload, clients: u64, timing: Timing) -> Result<Row, Failure> {
+        measure_row(self.cluster, &self.operator, &mut self.load, workload, clients, timing).await
     }
 }
 
@@ -283,31 +286,31 @@ async fn measure(
     let disk = measure_disk(cluster).await?;
     let mut rows = Vec::new();
     let timing = options.timing();
-    for (work, clients) in options.rows() {
+    for (workload, clients) in options.rows() {
         if let Some(other) = &mut other {
-            let before = other.row(work, clients, timing).await?;
-            let row = bench.row(work, clients, timing).await?;
-            let after = other.row(work, clients, timing).await?;
-            rows.extend(compared(before, row, after, |share| Baseline::Unrecorded { share }));
+            let before = other.row(workload, clients, timing).await?;
+            let row = bench.row(workload, clients, timing).await?;
+            let after = other.row(workload, clients, timing).await?;
+            rows.extend(with_baseline(before, row, after, |share| Baseline::Unrecorded { share }));
         } else if let Some(attack) = options.under_attack {
-            let before = bench.row(work, clients, timing).await?;
+            let before = bench.row(workload, clients, timing).await?;
             let attackers = Attackers::start(cluster, attack)?;
-            let row = bench.row(work, clients, timing).await?;
+            let row = bench.row(workload, clients, timing).await?;
             let acts = attackers.stop().await;
-            let after = bench.row(work, clients, timing).await?;
+            let after = bench.row(workload, clients, timing).await?;
             let by = format!("{attack:?}").to_lowercase();
-            rows.extend(compared(before, row, after, |share| Baseline::Attack { by, acts, share }));
+            rows.extend(with_baseline(before, row, after, |share| Baseline::Attack { by, acts, share }));
         } else if options.restriction_cost {
             let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
             let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
-            let before = bench.row(work, clients, timing).await?;
+            let before = bench.row(workload, clients, timing).await?;
             bench.operator.restrict(Caller::Client.into(), grants.into()).await?;
-            let row = bench.row(work, clients, timing).await?;
+            let row = bench.row(workload, clients, timing).await?;
             bench.operator.unrestrict(Caller::Client.into()).await?;
-            let after = bench.row(work, clients, timing).await?;
-            rows.extend(compared(before, row, after, |share| Baseline::Unrestricted { share }));
+            let after = bench.row(workload, clients, timing).await?;
+            rows.extend(with_baseline(before, row, after, |share| Baseline::Unrestricted { share }));
         } else {
-            rows.push(bench.row(work, clients, timing).await?);
+            rows.push(bench.row(workload, clients, timing).await?);
         }
     }
     Ok(Report { rows, disk })
@@ -315,12 +318,12 @@ async fn measure(
 
 /// Measures the disk that has the data of the nodes.
 async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
-    let folder = cluster.folder().to_owned();
-    tokio::task::spawn_blocking(move || machine::measure_disk(&folder, DISK_SECONDS)).await?
+    let directory = cluster.folder().to_owned();
+    tokio::task::spawn_blocking(move || machine::measure_disk(&directory, DISK_PROBE_DURATION)).await?
 }
 
 /// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
-fn compared(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Baseline) -> [Row; 3] {
+fn with_baseline(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Baseline) -> [Row; 3] {
     row.against = Some(against(row.ops_s / ((before.ops_s + after.ops_s) / 2.0)));
     [before, row, after]
 }
@@ -329,22 +332,22 @@ async fn measure_row(
     cluster: &Cluster,
     operator: &Client,
     load: &mut Load,
-    work: Work,
+    workload: Workload,
     clients: u64,
     timing: Timing,
 ) -> Result<Row, Failure> {
-    load.run(work, clients, timing.warm_up).await?;
+    load.run(workload, clients, timing.warm_up).await?;
     let processes = cluster.processes();
     let before = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
-    let Measured { completed, elapsed } = load.run(work, clients, timing.measured).await?;
+    let Measured { completed, elapsed } = load.run(workload, clients, timing.measured).await?;
     let after = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
     if completed.operations == 0 {
-        return Err(Failure(format!("{work}: no operation was completed within {elapsed:.0?}")));
+        return Err(Failure(format!("{workload}: no operation was completed within {elapsed:.0?}")));
     }
-    let count = report::in_float(completed.operations);
+    let count = report::to_float(completed.operations);
     Ok(Row {
         system: "rivven-cluster",
-        op: work.to_string(),
+        op: workload.to_string(),
         clients,
         ops_s: count / elapsed.as_secs_f64(),
         p50_us: completed.latencies.value_at_quantile(0.5),
@@ -352,7 +355,7 @@ async fn measure_row(
         p999_us: completed.latencies.value_at_quantile(0.999),
         cpu_s_per_op: (after.0 - before.0) / count,
         client_cpu_s_per_op: (after.1 - before.1) / count,
-        fdatasync_per_op: report::in_float(after.2.syncs - before.2.syncs) / count,
+        fdatasync_per_op: report::to_float(after.2.syncs - before.2.syncs) / count,
         snapshots: after.2.snapshots - before.2.snapshots,
         pause_ms: if let Plan::Paused { pause, .. } = timing.measured {
             Some(pause.as_millis())

@@ -31,7 +31,7 @@ pub enum Plan {
 }
 
 /// The progress of a run, which its callers share.
-pub struct Pace {
+pub struct Pacer {
     plan: Plan,
     pub began: Instant,
     /// Number of requests that callers have taken.
@@ -40,16 +40,16 @@ pub struct Pace {
     due: Semaphore,
 }
 
-impl Pace {
-    pub fn start(plan: Plan) -> Arc<Pace> {
-        let pace =
-            Arc::new(Pace { plan, began: Instant::now(), taken: AtomicU64::new(0), due: Semaphore::new(0) });
+impl Pacer {
+    pub fn start(plan: Plan) -> Arc<Pacer> {
+        let pacer =
+            Arc::new(Pacer { plan, began: Instant::now(), taken: AtomicU64::new(0), due: Semaphore::new(0) });
         if let Plan::Rate { per_second, seconds } = plan {
             // Tokio's timers would add up to two milliseconds to each latency.
-            let pace = Arc::downgrade(&pace);
-            std::thread::spawn(move || release(&pace, per_second, seconds * u64::from(per_second)));
+            let pacer = Arc::downgrade(&pacer);
+            std::thread::spawn(move || release(&pacer, per_second, seconds * u64::from(per_second)));
         }
-        pace
+        pacer
     }
 
     /// Waits until a caller that is free since `now` is to send. Returns the time from which the latency counts, or `None`
@@ -92,16 +92,16 @@ impl Pace {
 }
 
 /// Adds a permit for each request at its time, until the run is over.
-fn release(pace: &Weak<Pace>, per_second: u32, count: u64) {
+fn release(pacer: &Weak<Pacer>, per_second: u32, count: u64) {
     let mut released = 0;
-    while let Some(pace) = pace.upgrade() {
+    while let Some(pacer) = pacer.upgrade() {
         let now = Instant::now();
-        let due = (released..count).take_while(|number| pace.intended(*number, per_second) <= now);
-        pace.due.add_permits(due.inspect(|_| released += 1).count());
+        let due = (released..count).take_while(|number| pacer.intended(*number, per_second) <= now);
+        pacer.due.add_permits(due.inspect(|_| released += 1).count());
         if released == count {
-            return pace.due.close();
+            return pacer.due.close();
         }
-        std::thread::sleep((pace.intended(released, per_second) - now).max(TICK));
+        std::thread::sleep((pacer.intended(released, per_second) - now).max(TICK));
     }
 }
 
@@ -111,30 +111,32 @@ mod tests {
 
     #[tokio::test]
     async fn latency_counts_from_the_intended_time_however_late_the_caller_is() {
-        let pace = Pace::start(Plan::Rate { per_second: 4, seconds: 1 });
+        let pacer = Pacer::start(Plan::Rate { per_second: 4, seconds: 1 });
         let mut times = Vec::new();
-        while let Some(intended) = pace.next(pace.began + LAG_MAX).await.unwrap() {
+        while let Some(intended) = pacer.next(pacer.began + LAG_MAX).await.unwrap() {
             assert!(intended <= Instant::now(), "no request is sent early");
-            times.push((intended - pace.began).as_millis());
+            times.push((intended - pacer.began).as_millis());
         }
         assert_eq!(times, [250, 500, 750, 1000]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn pause_is_no_part_of_the_latency() {
-        let pace =
-            Pace::start(Plan::Paused { duration: Duration::from_secs(1), pause: Duration::from_millis(300) });
+        let pacer = Pacer::start(Plan::Paused {
+            duration: Duration::from_secs(1),
+            pause: Duration::from_millis(300),
+        });
         let mut times = Vec::new();
-        while let Some(began) = pace.next(Instant::now()).await.unwrap() {
-            times.push((began - pace.began).as_millis());
+        while let Some(began) = pacer.next(Instant::now()).await.unwrap() {
+            times.push((began - pacer.began).as_millis());
         }
-        assert_eq!((times, pace.began.elapsed().as_millis()), (vec![300, 600, 900], 1000));
+        assert_eq!((times, pacer.began.elapsed().as_millis()), (vec![300, 600, 900], 1000));
     }
 
     #[tokio::test]
     async fn rate_that_cannot_be_sustained_fails() {
-        let pace = Pace::start(Plan::Rate { per_second: 1000, seconds: 1 });
-        let failure = pace.next(pace.began + 2 * LAG_MAX).await.unwrap_err();
+        let pacer = Pacer::start(Plan::Rate { per_second: 1000, seconds: 1 });
+        let failure = pacer.next(pacer.began + 2 * LAG_MAX).await.unwrap_err();
         assert!(failure.0.contains("lower --rate"), "{failure}");
     }
 }

@@ -75,7 +75,7 @@ pub struct Disk {
 }
 
 /// Converts a count to a float. This is exact, because counts are far below 2^52.
-pub fn in_float(count: u64) -> f64 {
+pub fn to_float(count: u64) -> f64 {
     let high = saturating_u32(count >> 32);
     let low = saturating_u32(count & u64::from(u32::MAX));
     f64::from(high) * 4_294_967_296.0 + f64::from(low)

@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::grants::listed;
 use crate::access::{Access, Cluster};
-use crate::certs::is_public;
+use crate::certs::is_world_readable;
 use crate::output::Failure;
 use crate::values;
 
@@ -82,7 +82,7 @@ impl Issuance {
                  then, unless you repeat this command before, or now with a longer --ttl"
             );
         }
-        if is_public(&path) {
+        if is_world_readable(&path) {
             eprintln!("note: {} has kept its mode, which lets every user read the key", path.display());
         }
         Ok(())

@@ -7,7 +7,7 @@ use rivven_cluster::node::Vitals;
 use rivven_cluster::quic::ClusterHealth;
 
 use super::{Finding, Severity, nodes, renewal};
-use crate::clock::span;
+use crate::clock::rounded_duration;
 use crate::health::text::disk_percent;
 
 /// Least difference between two clocks that is reported, in seconds. Nodes report whole seconds.
@@ -60,7 +60,7 @@ fn clocks(all: &[(NodeId, &Vitals)], now: u64, severity: Severity, found: &mut V
     let usual = clocks[clocks.len() / 2];
     let difference = |clock: u64| {
         let direction = if clock > usual { "ahead of" } else { "behind" };
-        format!("{} {direction}", span(clock.abs_diff(usual)))
+        format!("{} {direction}", rounded_duration(clock.abs_diff(usual)))
     };
     let next = "correct the clock of that host, for example with NTP";
     for (node, vitals) in all {
@@ -119,8 +119,8 @@ fn is_soon(expires: u64, now: u64) -> bool {
 
 fn expiry(expires: u64, now: u64) -> String {
     if expires > now {
-        format!("expires in {}", span(expires - now))
+        format!("expires in {}", rounded_duration(expires - now))
     } else {
-        format!("has expired {} ago", span(now - expires))
+        format!("has expired {} ago", rounded_duration(now - expires))
     }
 }
