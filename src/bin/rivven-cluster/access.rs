@@ -68,12 +68,15 @@ impl Cluster {
 impl Access {
     /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
     pub fn as_operator(&self) -> Access {
-        let is_there = |key_stem: &PathBuf| {
-            ["pem", "key"].iter().all(|it| File::open(key_stem.with_extension(it)).is_ok())
-        };
-        let beside = Some(crate::file::operator(&self.config)).filter(is_there);
-        let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
-        Access { operator: self.operator.clone().or(beside), ..self.clone() }
+        let mut access = self.clone();
+        if access.operator.is_none() && !ClientFile::is_at(&self.config) {
+            let key_stem = crate::file::operator(&self.config);
+            let is_readable = |extension| File::open(key_stem.with_extension(extension)).is_ok();
+            if is_readable("pem") && is_readable("key") {
+                access.operator = Some(key_stem);
+            }
+        }
+        access
     }
 
     /// Reads the files that the options name.
@@ -89,8 +92,11 @@ impl Access {
                 });
             }
             let mut files = CredentialFiles::single(path);
-            if let (None, Some(key_stem)) = (client_file, &self.operator) {
-                [files.certificate, files.key] = ["pem", "key"].map(|it| key_stem.with_added_extension(it));
+            if client_file.is_none()
+                && let Some(key_stem) = &self.operator
+            {
+                files.certificate = key_stem.with_added_extension("pem");
+                files.key = key_stem.with_added_extension("key");
             }
             let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
             return Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None });
@@ -134,17 +140,21 @@ impl Access {
         let background_client = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.
-            let _ =
-                background_client.members_of_any_node().await.map(|members| file.remember_members(&members));
+            if let Ok(members) = background_client.members_of_any_node().await {
+                let _ = file.remember_members(&members);
+            }
         });
         Ok(client)
     }
 
     /// Opens a client, and fetches the metadata.
     pub async fn partitions(&self) -> Result<(Client, PartitionManager), Failure> {
-        let settings = self.cluster()?.node.map(|node| self.partition_settings(node)).transpose()?;
+        let settings = match self.cluster()?.node {
+            Some(node) => self.partition_settings(node)?,
+            None => PartitionSettings::default(),
+        };
         let client = self.client()?;
-        let partitions = PartitionManager::open(client.clone(), settings.unwrap_or_default()).await?;
+        let partitions = PartitionManager::open(client.clone(), settings).await?;
         Ok((client, partitions))
     }
 

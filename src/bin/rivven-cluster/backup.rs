@@ -59,7 +59,7 @@ pub struct Options {
 }
 
 pub async fn backup(options: &Options) -> Result<(), Failure> {
-    let out = Some(options.out.as_path()).filter(|path| *path != Path::new("-"));
+    let out = if options.out == Path::new("-") { None } else { Some(options.out.as_path()) };
     if out.is_none() && io::stdout().is_terminal() {
         return Err(Failure(
             "standard output is a terminal: redirect it, and run `kubectl exec` without -t".to_owned(),
@@ -166,7 +166,8 @@ impl Options {
         if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config) {
             return Ok(None);
         }
-        Ok(Some(file::read(config)?).filter(is_stopped))
+        let node = file::read(config)?;
+        Ok(is_stopped(&node).then_some(node))
     }
 
     /// Backs up the cluster of a stopped node, if its other members have a quorum.
@@ -235,9 +236,8 @@ impl Options {
     fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
         let config = self.data_dir.config().unwrap_or(Path::new(file::default()));
         let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config));
-        if let Some(path) =
-            [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
-        {
+        let mut candidates = self.operator.as_deref().into_iter().chain([config]);
+        if let Some(path) = candidates.find(|path| ClientFile::is_at(path)) {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let client = self.open(
                 CredentialFiles::single(path),
@@ -286,7 +286,8 @@ impl Options {
         let written = match out {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
                 let report = back_up_with(&mut storage, None, &owner, on_gap, &mut file)?;
-                Ok(file.finish().map(|()| report)?)
+                file.finish()?;
+                Ok(report)
             }),
             None => back_up_with(&mut storage, None, &owner, on_gap, &mut BufWriter::new(io::stdout())),
         };

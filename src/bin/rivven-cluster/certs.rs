@@ -83,7 +83,8 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
         }
         None => authority.issue(identity.clone())?,
     };
-    let [certificate, key] = ["pem", "key"].map(|extension| options.out.join(name).with_extension(extension));
+    let certificate = options.out.join(name).with_extension("pem");
+    let key = options.out.join(name).with_extension("key");
     if is_world_readable(&key) {
         std::fs::set_permissions(&key, Permissions::from_mode(0o600)).map_err(|error| {
             Failure(format!("every user can read {}, and its mode cannot be changed: {error}", key.display()))

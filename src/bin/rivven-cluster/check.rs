@@ -116,12 +116,17 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
     if let Some(credentials) = &credentials
         && Authority::exists(authority)
     {
-        let issued = Authority::read(authority).and_then(|it| it.issue(credentials.identity().clone()));
-        let signs =
-            issued.and_then(|it| it.trusted_by(credentials)).map(|_| "it can sign joining nodes".to_owned());
-        findings.push((authority.display().to_string(), signs.map_err(|error| error.to_string())));
+        let result = check_authority(authority, credentials).map(|()| "it can sign joining nodes".to_owned());
+        findings.push((authority.display().to_string(), result));
     }
     findings
+}
+
+/// Checks that the node would trust a certificate that the CA in this directory signs.
+fn check_authority(directory: &Path, own: &Credentials) -> Result<(), String> {
+    let issued = Authority::read(directory).and_then(|authority| authority.issue(own.identity().clone()));
+    let trusted = issued.and_then(|issued| issued.trusted_by(own));
+    trusted.map(drop).map_err(|error| error.to_string())
 }
 
 /// Replaces `[::]`, which a node also accepts on a host without IPv6.
@@ -165,13 +170,21 @@ fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
 fn check_writable(path: &Path) -> Result<(), String> {
     let exists = |path: &&Path| path.symlink_metadata().is_ok();
     let nearest = path.ancestors().find(exists).unwrap_or(Path::new("."));
-    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
-    let files = files.filter(|entry| !["enrolled", "members"].iter().any(|name| entry.file_name() == *name));
-    [nearest.to_owned()].into_iter().chain(files.map(|entry| entry.path())).try_for_each(|path| {
+    let mut paths = vec![nearest.to_owned()];
+    if let Ok(entries) = std::fs::read_dir(path) {
+        for entry in entries.flatten() {
+            let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
+            let is_exempt = ["enrolled", "members"].iter().any(|name| entry.file_name() == *name);
+            if is_file && !is_exempt {
+                paths.push(entry.path());
+            }
+        }
+    }
+    for path in paths {
         rustix::fs::access(&path, Access::WRITE_OK)
-            .map_err(|error| format!("this user cannot write to {}: {error}", path.display()))
-    })
+            .map_err(|error| format!("this user cannot write to {}: {error}", path.display()))?;
+    }
+    Ok(())
 }
 
 async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
@@ -213,7 +226,9 @@ async fn resolve(name: PeerName, bind: SocketAddr, time_limit: Duration) -> Resu
     let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
     let fits =
         |address: &SocketAddr| bind.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind.is_ipv4();
-    if let Some(first) = found.first().filter(|_| !found.iter().any(fits)) {
+    if !found.iter().any(fits)
+        && let Some(first) = found.first()
+    {
         let advice = format!("use bind_address \"[::]:{}\" for both", bind.port());
         return Err(format!("{first} and bind_address {bind} are of different IP versions: {advice}"));
     }
@@ -222,6 +237,9 @@ async fn resolve(name: PeerName, bind: SocketAddr, time_limit: Duration) -> Resu
         return Err("DNS returned no address".to_owned());
     }
     let took = began.elapsed();
-    let slow = format!(" (after {} s: is the first name server down?)", took.as_secs());
-    Ok(found.join(", ") + if took > SLOW_LOOKUP { &slow } else { "" })
+    let mut text = found.join(", ");
+    if took > SLOW_LOOKUP {
+        text += &format!(" (after {} s: is the first name server down?)", took.as_secs());
+    }
+    Ok(text)
 }

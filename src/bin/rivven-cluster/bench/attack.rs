@@ -128,7 +128,10 @@ impl Attacker {
             let Some(connection) = self.dial(&endpoint).await else { continue };
             // When the node closes the connection, the attacker connects again.
             let _ = match attack {
-                Attack::Strangers | Attack::Datagrams => Some(_ = connection.closed().await),
+                Attack::Strangers | Attack::Datagrams => {
+                    connection.closed().await;
+                    continue;
+                }
                 Attack::Nonsense => send_garbage(&connection).await,
                 Attack::Streams => self.abandon_streams(&connection).await,
                 Attack::Trickle => self.trickle(&connection).await,

@@ -31,8 +31,11 @@ impl Perf {
             .spawn()
             .map_err(|error| Failure(format!("cannot start perf: {error}")))?;
         // perf counts while `cat` runs, and the echo shows that it does. `stop` reports why there is none.
-        if let (Some(input), Some(output)) = (&mut child.stdin, &mut child.stdout) {
-            let _ = (input.write_u8(b'\n').await, output.read_u8().await);
+        if let Some(input) = &mut child.stdin
+            && let Some(output) = &mut child.stdout
+        {
+            let _ = input.write_u8(b'\n').await;
+            let _ = output.read_u8().await;
         }
         Ok(Perf(child))
     }
@@ -114,12 +117,17 @@ fn parse_totals(profiles: &str) -> [u64; 2] {
     let mut caller = "";
     let mut callee = "";
     for line in profiles.lines() {
-        caller = line.strip_prefix("fn=").unwrap_or(caller);
-        callee = line.strip_prefix("cfn=").unwrap_or(callee);
-        instructions += line.strip_prefix("totals:").map_or(0, number);
-        // The entry points of mimalloc differ between its versions, and call each other.
-        if is_mimalloc(callee) && callee.contains("alloc") && !is_mimalloc(caller) {
-            allocations += line.strip_prefix("calls=").map_or(0, number);
+        if let Some(function) = line.strip_prefix("fn=") {
+            caller = function;
+        } else if let Some(function) = line.strip_prefix("cfn=") {
+            callee = function;
+        } else if let Some(count) = line.strip_prefix("totals:") {
+            instructions += number(count);
+        } else if let Some(count) = line.strip_prefix("calls=") {
+            // The entry points of mimalloc differ between its versions, and call each other.
+            if is_mimalloc(callee) && callee.contains("alloc") && !is_mimalloc(caller) {
+                allocations += number(count);
+            }
         }
     }
     [instructions, allocations]

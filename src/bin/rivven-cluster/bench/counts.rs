@@ -71,22 +71,23 @@ struct Tools {
 /// Counts all rows on nodes of this build, and of `other` if there is one, and prints them.
 pub async fn count(other: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
     let tools = Tools::find(directory).await?;
-    let mut others = match other {
+    let other_counts = match other {
         Some(other) => tools
             .count(other, directory, options)
             .await
             .map_err(|failure| Failure(format!("{}: {failure}", other.display())))?,
         None => Vec::new(),
-    }
-    .into_iter();
-    let own = tools.count(&std::env::current_exe()?, directory, options).await?;
-    let row = |((workload, clients), counts): ((Workload, u64), Counts)| Row {
-        op: workload.to_string(),
-        clients,
-        counts,
-        other_counts: others.next(),
     };
-    let rows: Vec<Row> = options.rows().into_iter().zip(own).map(row).collect();
+    let own = tools.count(&std::env::current_exe()?, directory, options).await?;
+    let mut rows = Vec::new();
+    for (index, (workload, clients)) in options.rows().into_iter().enumerate() {
+        rows.push(Row {
+            op: workload.to_string(),
+            clients,
+            counts: own[index],
+            other_counts: other_counts.get(index).copied(),
+        });
+    }
     if options.json {
         println!("{}", serde_json::json!({ "rows": rows }));
         return Ok(());
@@ -122,8 +123,19 @@ impl Tools {
         options: &Options,
     ) -> Result<Vec<Counts>, Failure> {
         let mut rows = vec![Counts::default(); options.rows().len()];
-        for callgrind in self.has_perf.then_some(None).into_iter().chain(self.callgrind.iter().map(Some)) {
-            let (wrapper, timers) = callgrind.map(|tool| (tool.wrapper(), SLOW_TIMERS)).unwrap_or_default();
+        // One pass for each tool. The one without callgrind is that of perf.
+        let mut passes = Vec::new();
+        if self.has_perf {
+            passes.push(None);
+        }
+        if let Some(callgrind) = &self.callgrind {
+            passes.push(Some(callgrind));
+        }
+        for callgrind in passes {
+            let (wrapper, timers) = match callgrind {
+                Some(callgrind) => (callgrind.wrapper(), SLOW_TIMERS),
+                None => (Vec::new(), ""),
+            };
             // The metrics use TCP, so they can have the port of the node.
             let config = |address: &PeerName| {
                 format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
@@ -158,15 +170,21 @@ async fn count_rows(
             callgrind.send(&processes, "zero").await?;
             let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
             // A binary without symbols seems to allocate nothing.
-            let each = |count| (count > 0).then(|| to_float(count) / to_float(operations));
-            [counts.instructions, counts.allocations] = callgrind.dump(&processes).await?.map(each);
+            let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operations));
+            let [instructions, allocations] = callgrind.dump(&processes).await?;
+            counts.instructions = per_operation(instructions);
+            counts.allocations = per_operation(allocations);
         } else {
             let operations = (5000 + 400 * clients).min(150_000);
             load.run(workload, clients, Plan::Requests(operations / 8)).await?;
             let perf = Perf::start(&processes).await?;
             load.run(workload, clients, Plan::Requests(operations)).await?;
-            [counts.system_calls, counts.context_switches, counts.datagrams, counts.page_faults] =
-                perf.stop().await?.map(|count| Some(to_float(count) / to_float(operations)));
+            let per_operation = |count| Some(to_float(count) / to_float(operations));
+            let [system_calls, context_switches, datagrams, page_faults] = perf.stop().await?;
+            counts.system_calls = per_operation(system_calls);
+            counts.context_switches = per_operation(context_switches);
+            counts.datagrams = per_operation(datagrams);
+            counts.page_faults = per_operation(page_faults);
         }
     }
     Ok(())
@@ -207,8 +225,11 @@ impl fmt::Display for Row {
         let own = self.counts.columns();
         writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own.map(cell).concat())?;
         let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
-        let ratios =
-            own.into_iter().zip(other).map(|(own, other)| Some(own? / other?).filter(|it| it.is_finite()));
+        let ratio = |own: Option<f64>, other: Option<f64>| {
+            let ratio = own? / other?;
+            ratio.is_finite().then_some(ratio)
+        };
+        let ratios = own.into_iter().zip(other).map(|(own, other)| ratio(own, other));
         writeln!(f, "{:<20}{}", "  other build", other.map(cell).concat())?;
         writeln!(f, "{:<20}{}", "  ratio", ratios.map(cell).collect::<String>())
     }

@@ -204,9 +204,10 @@ impl Load {
 
 /// Returns the item of this caller. Callers share the items evenly.
 fn item_for_caller<T: Clone>(items: &[T], caller: u64) -> Result<T, Failure> {
-    let index = caller.checked_rem(u64::try_from(items.len())?).map(usize::try_from).transpose()?;
-    let item = index.and_then(|index| items.get(index));
-    item.cloned().ok_or_else(|| Failure("the benchmark has no connection".to_owned()))
+    if items.is_empty() {
+        return Err(Failure("the benchmark has no connection".to_owned()));
+    }
+    Ok(items[usize::try_from(caller)? % items.len()].clone())
 }
 
 /// Returns the name of the topic. Names of topics contain no slash.

@@ -18,6 +18,9 @@ const BLOCK_BYTES: usize = 4096;
 const SPAN_BYTES: u64 = 16 * 1024 * 1024;
 /// The kernel counts CPU time in hundredths of a second, on all Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// Positions of `utime` and `stime` among the fields that follow the program name in `/proc/PID/stat`.
+const USER_TIME_FIELD: usize = 11;
+const SYSTEM_TIME_FIELD: usize = 12;
 
 /// Returns the CPU time that some processes have used, in seconds, with all their threads.
 pub fn cpu_of(processes: &[u32]) -> Result<f64, Failure> {
@@ -33,12 +36,11 @@ fn cpu(path: &str) -> Result<f64, Failure> {
     let stat = fs::read_to_string(path).map_err(|error| Failure(format!("{path}: {error}")))?;
     // The program name, in parentheses, may contain any characters.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let field =
-        |number: usize| fields.split_whitespace().nth(number).and_then(|field| field.parse::<f64>().ok());
-    let user = field(11);
-    let system = field(12);
-    let ticks = user.zip(system).map(|(user, system)| user + system);
-    Ok(ticks.ok_or_else(|| Failure(format!("cannot parse {path}")))? / TICKS_PER_SECOND)
+    let ticks = |field: usize| {
+        let ticks = fields.split_whitespace().nth(field).and_then(|text| text.parse::<f64>().ok());
+        ticks.ok_or_else(|| Failure(format!("cannot parse {path}")))
+    };
+    Ok((ticks(USER_TIME_FIELD)? + ticks(SYSTEM_TIME_FIELD)?) / TICKS_PER_SECOND)
 }
 
 /// Measures the disk under `directory`.

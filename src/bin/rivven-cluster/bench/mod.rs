@@ -147,15 +147,16 @@ struct Timing {
 
 impl Options {
     fn timing(&self) -> Timing {
-        let [warm_up, measured] = [self.warm_up, self.seconds].map(|seconds| {
-            let duration = Duration::from_secs(seconds);
-            match (self.rate, self.pause_ms.map(Duration::from_millis)) {
-                (Some(per_second), _) => Plan::Rate { per_second, seconds },
-                (None, Some(pause)) => Plan::Paused { duration, pause },
-                (None, None) => Plan::For(duration),
-            }
-        });
-        Timing { warm_up, measured }
+        Timing { warm_up: self.plan(self.warm_up), measured: self.plan(self.seconds) }
+    }
+
+    fn plan(&self, seconds: u64) -> Plan {
+        let duration = Duration::from_secs(seconds);
+        match (self.rate, self.pause_ms.map(Duration::from_millis)) {
+            (Some(per_second), _) => Plan::Rate { per_second, seconds },
+            (None, Some(pause)) => Plan::Paused { duration, pause },
+            (None, None) => Plan::For(duration),
+        }
     }
 
     /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
@@ -165,13 +166,18 @@ impl Options {
 
     /// Returns the work and the number of callers of each row.
     fn rows(&self) -> Vec<(Workload, u64)> {
-        let mut all = vec![Operation::Write, Operation::Read, Operation::Produce];
-        all.extend(self.allows_consumers().then_some(Operation::Consume));
-        let operations = self.op.map_or(all, |op| vec![op]);
-        let topics = self
-            .partitions
-            .or(self.counts.then_some(6))
-            .map_or(PARTITIONS.to_vec(), |partitions| vec![partitions]);
+        let operations = match self.op {
+            Some(operation) => vec![operation],
+            None if self.allows_consumers() => {
+                vec![Operation::Write, Operation::Read, Operation::Produce, Operation::Consume]
+            }
+            None => vec![Operation::Write, Operation::Read, Operation::Produce],
+        };
+        let topics = match self.partitions {
+            Some(partitions) => vec![partitions],
+            None if self.counts => vec![6],
+            None => PARTITIONS.to_vec(),
+        };
         let of_topics =
             |workload: fn(u32) -> Workload| topics.iter().copied().map(workload).collect::<Vec<Workload>>();
         let works = operations.into_iter().flat_map(|operation| match operation {
@@ -337,10 +343,9 @@ async fn measure_row(
     timing: Timing,
 ) -> Result<Row, Failure> {
     load.run(workload, clients, timing.warm_up).await?;
-    let processes = cluster.processes();
-    let before = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
+    let before = Usage::measure(cluster, operator).await?;
     let Measured { completed, elapsed } = load.run(workload, clients, timing.measured).await?;
-    let after = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
+    let after = Usage::measure(cluster, operator).await?;
     if completed.operations == 0 {
         return Err(Failure(format!("{workload}: no operation was completed within {elapsed:.0?}")));
     }
@@ -353,10 +358,10 @@ async fn measure_row(
         p50_us: completed.latencies.value_at_quantile(0.5),
         p99_us: completed.latencies.value_at_quantile(0.99),
         p999_us: completed.latencies.value_at_quantile(0.999),
-        cpu_s_per_op: (after.0 - before.0) / count,
-        client_cpu_s_per_op: (after.1 - before.1) / count,
-        fdatasync_per_op: report::to_float(after.2.syncs - before.2.syncs) / count,
-        snapshots: after.2.snapshots - before.2.snapshots,
+        cpu_s_per_op: (after.node_cpu_seconds - before.node_cpu_seconds) / count,
+        client_cpu_s_per_op: (after.client_cpu_seconds - before.client_cpu_seconds) / count,
+        fdatasync_per_op: report::to_float(after.syncs - before.syncs) / count,
+        snapshots: after.snapshots - before.snapshots,
         pause_ms: if let Plan::Paused { pause, .. } = timing.measured {
             Some(pause.as_millis())
         } else {
@@ -371,22 +376,30 @@ async fn measure_row(
     })
 }
 
-/// What all nodes together have written so far.
-#[derive(Default)]
-struct DiskWork {
+/// The resources that the client and all nodes have used so far.
+struct Usage {
+    node_cpu_seconds: f64,
+    client_cpu_seconds: f64,
     /// One for each batch.
     syncs: u64,
     snapshots: u64,
 }
 
-async fn disk_work(cluster: &Cluster, operator: &Client) -> Result<DiskWork, Failure> {
-    let mut work = DiskWork::default();
-    for name in cluster.peer_names().values() {
-        let stats = operator.status(name).await?.stats;
-        work.syncs += stats.writes;
-        work.snapshots += stats.snapshots_built;
+impl Usage {
+    async fn measure(cluster: &Cluster, operator: &Client) -> Result<Usage, Failure> {
+        let mut usage = Usage {
+            node_cpu_seconds: machine::cpu_of(&cluster.processes())?,
+            client_cpu_seconds: machine::own_cpu()?,
+            syncs: 0,
+            snapshots: 0,
+        };
+        for name in cluster.peer_names().values() {
+            let stats = operator.status(name).await?.stats;
+            usage.syncs += stats.writes;
+            usage.snapshots += stats.snapshots_built;
+        }
+        Ok(usage)
     }
-    Ok(work)
 }
 
 #[cfg(test)]

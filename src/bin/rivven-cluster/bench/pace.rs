@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use rivven_cluster::primitives::to_u64;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
@@ -96,8 +97,9 @@ fn release(pacer: &Weak<Pacer>, per_second: u32, count: u64) {
     let mut released = 0;
     while let Some(pacer) = pacer.upgrade() {
         let now = Instant::now();
-        let due = (released..count).take_while(|number| pacer.intended(*number, per_second) <= now);
-        pacer.due.add_permits(due.inspect(|_| released += 1).count());
+        let due = (released..count).take_while(|number| pacer.intended(*number, per_second) <= now).count();
+        pacer.due.add_permits(due);
+        released += to_u64(due);
         if released == count {
             return pacer.due.close();
         }
