@@ -7,13 +7,13 @@ use crate::base::id::NodeId;
 /// Maximum number of open requests. When it is reached, no further ones are sent.
 const CALLS_MAX: usize = 64;
 /// Number of periods after which a request counts as failed, even if the driver has not reported a failure.
-const PATIENCE_PERIODS: u32 = 10;
+const CALL_TIMEOUT_PERIODS: u32 = 10;
 
 impl Calls {
     /// Returns the members whose metadata is being fetched.
     pub(super) fn fetches(&self) -> impl Iterator<Item = NodeId> {
         self.open.values().filter_map(|call| match call.purpose {
-            Purpose::Metadata(fetch) => Some(fetch.of),
+            Purpose::Metadata(fetch) => Some(fetch.owner),
             Purpose::Join
             | Purpose::Ping { .. }
             | Purpose::Digest
@@ -25,81 +25,87 @@ impl Calls {
 
 impl Swim {
     /// Checks whether a join request to this member is open.
-    pub(super) fn is_asking_to_join(&self, id: NodeId) -> bool {
+    pub(super) fn has_open_join_request(&self, id: NodeId) -> bool {
         self.calls.open.values().any(|call| call.purpose == Purpose::Join && call.to.id == Some(id))
     }
 
     /// Sends a request to a member. Returns whether it was sent.
-    pub(super) fn ask(&mut self, to: Target, purpose: Purpose, question: Question) -> bool {
+    pub(super) fn send_request(&mut self, to: Target, purpose: Purpose, question: Question) -> bool {
         if self.calls.open.len() >= CALLS_MAX {
             return false;
         }
         let call = CallId(self.calls.next);
         self.calls.next += 1;
-        self.calls.open.insert(call, Call { to, purpose, asked: self.now });
+        self.calls.open.insert(call, Call { to, purpose, sent_at: self.now });
         self.outputs.push(Output::Ask { call, to, question });
         true
     }
 
     /// Answers a request from another member. Every request is answered immediately.
-    pub(super) fn asked(&mut self, call: CallId, from: NodeId, question: Question) {
-        let is_ours = from == self.config.id && question != Question::Ping;
-        let is_flood = !self.rate_limit.admits(from, cost_of(&question));
-        self.stats.forged += u64::from(is_ours);
-        self.stats.flooding += u64::from(is_flood);
+    pub(super) fn handle_request(&mut self, call: CallId, from: NodeId, question: Question) {
+        let has_own_id = from == self.config.id && question != Question::Ping;
+        let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
+        self.stats.forged += u64::from(has_own_id);
+        self.stats.flooding += u64::from(exceeds_rate_limit);
         let answer = match question {
-            _ if is_ours || is_flood => Answer::Refused,
+            _ if has_own_id || exceeds_rate_limit => Answer::Refused,
             Question::Ping => Answer::Pong,
-            Question::Metadata => self.own_description(),
-            Question::Join(card) => self.welcome(from, &card),
-            Question::Digest(buckets) => self.differences(&buckets),
-            Question::Exchange { wanted, cards, accused } => self.exchange(&wanted, cards, accused, from),
+            Question::Metadata => self.answer_metadata_request(),
+            Question::Join(card) => self.answer_join(from, &card),
+            Question::Digest(buckets) => self.answer_digest(&buckets),
+            Question::Exchange { wanted, cards, accused } => {
+                self.answer_exchange(&wanted, cards, accused, from)
+            }
         };
         self.outputs.push(Output::Answer { call, answer });
     }
 
     /// Processes the answer to one of this member's requests. An answer of the wrong type counts as a failure.
-    pub(super) fn answered(&mut self, call: CallId, from: NodeId, answer: Answer) {
+    pub(super) fn handle_response(&mut self, call: CallId, from: NodeId, answer: Answer) {
         let Some(call) = self.calls.open.remove(&call) else { return };
         if call.to.id.is_some_and(|id| id != from) {
             self.stats.misdirected += 1;
-            self.call_has_failed(call.purpose, call.to);
+            self.on_call_failed(call.purpose, call.to);
             return;
         }
         let to = Target { id: Some(from), address: call.to.address };
         match (call.purpose, answer) {
-            (Purpose::Join, Answer::Welcome { cards, known }) => self.welcomed(to, from, cards, known),
-            (Purpose::Ping { sequence }, Answer::Pong) => self.ponged(from, sequence),
-            (Purpose::Digest, Answer::Differences { buckets, known }) => self.differ(to, buckets, known),
-            (Purpose::Exchange, Answer::Exchanged { cards, accused }) => self.exchanged(to, cards, accused),
+            (Purpose::Join, Answer::Welcome { cards, known }) => self.handle_welcome(to, from, cards, known),
+            (Purpose::Ping { sequence }, Answer::Pong) => self.handle_pong(from, sequence),
+            (Purpose::Digest, Answer::Differences { buckets, known }) => {
+                self.handle_differences(to, buckets, known)
+            }
+            (Purpose::Exchange, Answer::Exchanged { cards, accused }) => {
+                self.handle_exchanged(to, cards, accused)
+            }
             (Purpose::DuplicateProcess { epoch, boot }, Answer::Pong) => self.handle_id_conflict(epoch, boot),
             (Purpose::Metadata(fetch), Answer::Metadata { version, bytes }) => {
-                self.described(fetch, version, bytes);
+                self.handle_metadata(fetch, version, bytes);
             }
-            (purpose, _) => self.call_has_failed(purpose, call.to),
+            (purpose, _) => self.on_call_failed(purpose, call.to),
         }
     }
 
-    pub(super) fn unanswered(&mut self, call: CallId) {
+    pub(super) fn handle_request_failure(&mut self, call: CallId) {
         if let Some(call) = self.calls.open.remove(&call) {
-            self.call_has_failed(call.purpose, call.to);
+            self.on_call_failed(call.purpose, call.to);
         }
     }
 
-    fn call_has_failed(&mut self, purpose: Purpose, to: Target) {
+    fn on_call_failed(&mut self, purpose: Purpose, to: Target) {
         match purpose {
-            Purpose::Digest | Purpose::Exchange => self.sync_has_failed(to),
-            Purpose::Metadata(fetch) => self.want_description(fetch.of),
+            Purpose::Digest | Purpose::Exchange => self.on_sync_failed(to),
+            Purpose::Metadata(fetch) => self.schedule_metadata_fetch(fetch.owner),
             Purpose::Join | Purpose::Ping { .. } | Purpose::DuplicateProcess { .. } => {}
         }
     }
 
     /// Expires requests for which the driver has reported neither an answer nor a failure.
-    pub(super) fn forget_calls(&mut self) {
-        let patience = self.period().saturating_mul(PATIENCE_PERIODS);
-        while let Some((_, call)) = self.calls.open.pop_first_if(|_, call| call.asked + patience <= self.now)
+    pub(super) fn expire_calls(&mut self) {
+        let timeout = self.period().saturating_mul(CALL_TIMEOUT_PERIODS);
+        while let Some((_, call)) = self.calls.open.pop_first_if(|_, call| call.sent_at + timeout <= self.now)
         {
-            self.call_has_failed(call.purpose, call.to);
+            self.on_call_failed(call.purpose, call.to);
         }
     }
 }

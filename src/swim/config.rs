@@ -232,7 +232,7 @@ impl Timing {
     }
 
     /// Returns the shortest suspicion timeout in a cluster of `n` members.
-    pub(super) fn suspicion_shortest(&self, n: usize) -> Duration {
+    pub(super) fn min_suspicion_timeout(&self, n: usize) -> Duration {
         self.suspicion_min.unwrap_or_else(|| {
             let factor = u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(n)).max(ONE);
             scale(self.period, factor)
@@ -241,8 +241,8 @@ impl Timing {
 
     /// Returns the longest suspicion timeout in a cluster of `n` members. It applies while no other member
     /// confirms it.
-    pub(super) fn suspicion_longest(&self, n: usize) -> Duration {
-        self.suspicion_shortest(n).saturating_mul(self.suspicion_beta.max(1))
+    pub(super) fn max_suspicion_timeout(&self, n: usize) -> Duration {
+        self.min_suspicion_timeout(n).saturating_mul(self.suspicion_beta.max(1))
     }
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
@@ -259,7 +259,7 @@ impl Timing {
     }
 
     /// Returns the interval between table comparisons in a cluster of `n` members. It grows with the cluster.
-    pub(super) fn sync_every(&self, n: usize) -> Duration {
+    pub(super) fn scaled_sync_interval(&self, n: usize) -> Duration {
         let rounds = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
         let factor = rounds.saturating_sub(4).max(1);
         self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
@@ -341,10 +341,10 @@ mod tests {
 
     #[test]
     fn limits_grow_logarithmically_with_cluster_size() {
-        let seconds = [10, 100, 1000, 10_000].map(|n| Timing::LAN.suspicion_shortest(n).as_secs());
+        let seconds = [10, 100, 1000, 10_000].map(|n| Timing::LAN.min_suspicion_timeout(n).as_secs());
         assert_eq!(seconds, [4, 8, 12, 16]);
         assert_eq!([9, 10, 100, 10_000].map(|n| Timing::LAN.retransmissions(n)), [4, 8, 12, 20]);
-        let syncs = [32, 33, 100, 1000, 10_000].map(|n| Timing::LAN.sync_every(n).as_secs() / 30);
+        let syncs = [32, 33, 100, 1000, 10_000].map(|n| Timing::LAN.scaled_sync_interval(n).as_secs() / 30);
         assert_eq!(syncs, [1, 2, 3, 6, 10]);
         assert_eq!([3, 4, 100].map(|n| Timing::LAN.confirmations(n)), [0, 2, 2]);
     }

@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::time::WallSeconds;
 
 /// Maximum time in seconds by which the generation of an accusation may be ahead of the local clock.
-const AHEAD_MAX: u32 = 24 * 60 * 60;
+const AHEAD_SECONDS_MAX: u32 = 24 * 60 * 60;
 /// Additional limit in seconds for claims by the owner, so that it can refute any accusation that was accepted.
-const REFUTATION_ROOM: u32 = 60 * 60;
+const REFUTATION_MARGIN_SECONDS: u32 = 60 * 60;
 /// Maximum difference between the incarnation in an accusation and the known one.
 const INCARNATION_LEAP_MAX: u32 = 1 << 20;
 
@@ -41,8 +41,8 @@ impl Epoch {
     /// Returns the first epoch of a member that starts at `wall`. It is higher than `remembered`, if that is given.
     #[must_use]
     pub fn at_start(wall: WallSeconds, remembered: Option<Epoch>) -> Epoch {
-        let by_clock = Epoch(u64::from(wall.0) << 32);
-        remembered.map_or(by_clock, |last| last.next().max(by_clock))
+        let from_clock = Epoch(u64::from(wall.0) << 32);
+        remembered.map_or(from_clock, |last| last.next().max(from_clock))
     }
 
     /// Returns the epoch as a number.
@@ -84,8 +84,9 @@ impl Epoch {
         if known == Some(self) {
             return true;
         }
-        let room = if is_accusation { AHEAD_MAX } else { AHEAD_MAX + REFUTATION_ROOM };
-        if self.generation() > wall.0.saturating_add(room) {
+        let ahead_max =
+            if is_accusation { AHEAD_SECONDS_MAX } else { AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS };
+        if self.generation() > wall.0.saturating_add(ahead_max) {
             return false;
         }
         let base = known.filter(|known| known.generation() == self.generation());
@@ -124,9 +125,11 @@ mod tests {
 
     #[test]
     fn irrefutable_epoch_is_implausible() {
-        for hostile in
-            [Epoch(u64::MAX), epoch(u32::MAX, 0), epoch(NOW.0 + AHEAD_MAX + REFUTATION_ROOM + 1, 0)]
-        {
+        for hostile in [
+            Epoch(u64::MAX),
+            epoch(u32::MAX, 0),
+            epoch(NOW.0 + AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS + 1, 0),
+        ] {
             assert!(!hostile.is_plausible(true, None, NOW), "{hostile}");
             assert!(!hostile.is_plausible(false, None, NOW), "{hostile}");
         }
@@ -137,14 +140,14 @@ mod tests {
 
     #[test]
     fn every_plausible_accusation_can_be_refuted() {
-        let highest = epoch(NOW.0 + AHEAD_MAX, INCARNATION_LEAP_MAX);
+        let highest = epoch(NOW.0 + AHEAD_SECONDS_MAX, INCARNATION_LEAP_MAX);
         assert!(highest.is_plausible(true, None, NOW));
         assert!(highest.next().is_plausible(false, None, NOW));
     }
 
     #[test]
     fn member_at_epoch_limit_can_still_be_suspected() {
-        let ceiling = epoch(NOW.0 + AHEAD_MAX + REFUTATION_ROOM, 0);
+        let ceiling = epoch(NOW.0 + AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS, 0);
         assert!(ceiling.is_plausible(true, Some(ceiling), NOW));
     }
 }

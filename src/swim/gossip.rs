@@ -22,16 +22,16 @@ use super::table::{MemberIndex, Table};
 use crate::base::primitives::to_usize;
 
 /// Number of lists per class. The maximum number of transmissions of an update is below it.
-const LISTS: usize = 64;
+const LISTS_PER_CLASS: usize = 64;
 /// Number of updates that may be skipped because they do not fit, before a datagram counts as full.
-const LOOK_AHEAD: usize = 4;
+const SKIPPED_MAX: usize = 4;
 
 /// Queue of updates to send.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct BroadcastQueue {
     /// Lists of each class, by the number of transmissions.
     lists: [Vec<List>; 2],
-    /// Links by place. Members beyond the end are not queued.
+    /// Links by member index. Members beyond the end are not queued.
     links: Vec<Link>,
     /// Bit sets of the lists that are not empty.
     occupied: [u64; 2],
@@ -64,37 +64,37 @@ impl BroadcastQueue {
         self.length
     }
 
-    pub(super) fn is_queued(&self, place: MemberIndex) -> bool {
-        self.find(place).is_some()
+    pub(super) fn is_queued(&self, index: MemberIndex) -> bool {
+        self.find(index).is_some()
     }
 
     /// Returns the class of a queued update and the number of its transmissions.
-    fn find(&self, place: MemberIndex) -> Option<(usize, usize)> {
-        let link = self.links.get(place.at())?;
+    fn find(&self, index: MemberIndex) -> Option<(usize, usize)> {
+        let link = self.links.get(index.as_usize())?;
         (link.sent != NOT_QUEUED).then(|| unpack(link.sent))
     }
 
     /// Queues an update about a member, in front of all others of its class.
-    pub(super) fn put(&mut self, table: &Table, place: MemberIndex) {
-        self.unlink(place);
-        if self.links.len() <= place.at() {
-            self.links.resize(table.places(), Link::NONE);
+    pub(super) fn put(&mut self, table: &Table, index: MemberIndex) {
+        self.unlink(index);
+        if self.links.len() <= index.as_usize() {
+            self.links.resize(table.index_bound(), Link::NONE);
         }
-        self.link(place, class_of(table.entry(place).state), 0, true);
+        self.link(index, class_of(table.entry(index).state), 0, true);
     }
 
     /// Removes the update about a member from the queue.
-    pub(super) fn take(&mut self, place: MemberIndex) {
-        self.unlink(place);
+    pub(super) fn take(&mut self, index: MemberIndex) {
+        self.unlink(index);
         self.release_if_empty();
     }
 
     /// Counts one transmission of an update, and removes the update after `limit` of them.
-    pub(super) fn passed(&mut self, place: MemberIndex, limit: u8) {
-        let Some((class, sent)) = self.find(place) else { return };
-        self.unlink(place);
-        if sent + 1 < usize::from(limit).min(LISTS) {
-            self.link(place, class, sent + 1, false);
+    pub(super) fn count_transmission(&mut self, index: MemberIndex, limit: u8) {
+        let Some((class, sent)) = self.find(index) else { return };
+        self.unlink(index);
+        if sent + 1 < usize::from(limit).min(LISTS_PER_CLASS) {
+            self.link(index, class, sent + 1, false);
         }
         self.release_if_empty();
     }
@@ -103,22 +103,22 @@ impl BroadcastQueue {
     /// declined.
     pub(super) fn offer(&self, chosen: &mut Vec<MemberIndex>, mut accept: impl FnMut(MemberIndex) -> bool) {
         let mut misses = 0;
-        for class in [BAD, GOOD] {
+        for class in [BAD_NEWS, GOOD_NEWS] {
             let mut occupied = self.occupied[class];
             while occupied != 0 {
                 let sent = to_usize(occupied.trailing_zeros());
                 occupied &= occupied - 1;
-                let mut at = self.lists[class][sent].head;
-                while let Some(place) = at {
-                    if accept(place) {
-                        chosen.push(place);
+                let mut cursor = self.lists[class][sent].head;
+                while let Some(index) = cursor {
+                    if accept(index) {
+                        chosen.push(index);
                     } else {
                         misses += 1;
-                        if misses > LOOK_AHEAD {
+                        if misses > SKIPPED_MAX {
                             return;
                         }
                     }
-                    at = self.links[place.at()].next;
+                    cursor = self.links[index.as_usize()].next;
                 }
             }
         }
@@ -131,44 +131,44 @@ impl BroadcastQueue {
     /// If that is not the case, which is a bug in this crate.
     pub(super) fn assert_invariants(&self, table: &Table) {
         let mut queued = Vec::new();
-        self.offer(&mut queued, |place| table.find(table.entry(place).id()) == Some(place));
+        self.offer(&mut queued, |index| table.find(table.entry(index).id()) == Some(index));
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, place: MemberIndex, class: usize, sent: usize, is_first: bool) {
+    fn link(&mut self, index: MemberIndex, class: usize, sent: usize, at_front: bool) {
         let lists = &mut self.lists[class];
         if lists.len() <= sent {
             lists.resize(sent + 1, List::default());
         }
         let list = &mut lists[sent];
         let code = pack(class, sent);
-        if is_first {
-            self.links[place.at()] = Link { previous: None, next: list.head, sent: code };
-            match list.head.replace(place) {
-                Some(second) => self.links[second.at()].previous = Some(place),
-                None => list.tail = Some(place),
+        if at_front {
+            self.links[index.as_usize()] = Link { previous: None, next: list.head, sent: code };
+            match list.head.replace(index) {
+                Some(second) => self.links[second.as_usize()].previous = Some(index),
+                None => list.tail = Some(index),
             }
         } else {
-            self.links[place.at()] = Link { previous: list.tail, next: None, sent: code };
-            match list.tail.replace(place) {
-                Some(last) => self.links[last.at()].next = Some(place),
-                None => list.head = Some(place),
+            self.links[index.as_usize()] = Link { previous: list.tail, next: None, sent: code };
+            match list.tail.replace(index) {
+                Some(last) => self.links[last.as_usize()].next = Some(index),
+                None => list.head = Some(index),
             }
         }
         self.occupied[class] |= 1 << sent;
         self.length += 1;
     }
 
-    fn unlink(&mut self, place: MemberIndex) {
-        let Some((class, sent)) = self.find(place) else { return };
-        let Link { previous, next, .. } = core::mem::replace(&mut self.links[place.at()], Link::NONE);
+    fn unlink(&mut self, index: MemberIndex) {
+        let Some((class, sent)) = self.find(index) else { return };
+        let Link { previous, next, .. } = core::mem::replace(&mut self.links[index.as_usize()], Link::NONE);
         let list = &mut self.lists[class][sent];
         match previous {
-            Some(previous) => self.links[previous.at()].next = next,
+            Some(previous) => self.links[previous.as_usize()].next = next,
             None => list.head = next,
         }
         match next {
-            Some(next) => self.links[next.at()].previous = previous,
+            Some(next) => self.links[next.as_usize()].previous = previous,
             None => list.tail = previous,
         }
         if list.head.is_none() {
@@ -185,22 +185,22 @@ impl BroadcastQueue {
     }
 }
 
-const BAD: usize = 0;
-const GOOD: usize = 1;
+const BAD_NEWS: usize = 0;
+const GOOD_NEWS: usize = 1;
 
 fn class_of(state: State) -> usize {
     match state {
-        State::Alive => GOOD,
-        State::Suspect | State::Dead | State::Left => BAD,
+        State::Alive => GOOD_NEWS,
+        State::Suspect | State::Dead | State::Left => BAD_NEWS,
     }
 }
 
 fn pack(class: usize, sent: usize) -> u8 {
-    u8::try_from(class * LISTS + sent).expect("there are 128 lists")
+    u8::try_from(class * LISTS_PER_CLASS + sent).expect("there are 128 lists")
 }
 
 fn unpack(code: u8) -> (usize, usize) {
-    (usize::from(code) / LISTS, usize::from(code) % LISTS)
+    (usize::from(code) / LISTS_PER_CLASS, usize::from(code) % LISTS_PER_CLASS)
 }
 
 #[cfg(test)]
@@ -240,11 +240,11 @@ mod tests {
     #[test]
     fn newest_and_least_transmitted_updates_go_first() {
         let (table, mut news, places) = world(3);
-        for place in &places {
-            news.put(&table, *place);
+        for index in &places {
+            news.put(&table, *index);
         }
         assert_eq!(offered(&news, usize::MAX), [places[2], places[1], places[0]]);
-        news.passed(places[2], 4);
+        news.count_transmission(places[2], 4);
         assert_eq!(offered(&news, usize::MAX), [places[1], places[0], places[2]]);
         news.put(&table, places[2]);
         assert_eq!(offered(&news, usize::MAX), [places[2], places[1], places[0]]);
@@ -268,7 +268,7 @@ mod tests {
         news.put(&table, places[0]);
         for left in (0..4).rev() {
             assert_eq!(offered(&news, usize::MAX), places);
-            news.passed(places[0], 4);
+            news.count_transmission(places[0], 4);
             assert_eq!(news.len(), usize::from(left > 0));
         }
         assert!(!news.is_queued(places[0]));

@@ -16,19 +16,19 @@ use super::message::{Body, Header, Kind};
 use super::seeds::Seed;
 use super::send::FirstItem;
 use super::state::Healing;
-use super::{Lifecycle, Output, Swim, Target, random_part};
+use super::{Lifecycle, Output, Swim, Target, random_delay};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
-/// Each of n members makes an attempt with a probability of `TRIES / n`.
-const TRIES: u64 = 10;
+/// Each of n members makes an attempt with a probability of `CLUSTER_ATTEMPTS / n`.
+const CLUSTER_ATTEMPTS: u64 = 10;
 /// Interval between attempts of a member that knows no live member.
-const ALONE_INTERVAL: Duration = Duration::from_secs(1);
+const ISOLATED_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of attempts of such a member per interval.
-const ALONE_TRIES: usize = 3;
+const ISOLATED_ATTEMPTS: usize = 3;
 /// Factor for `recently_dead`. Members that died within the resulting time are preferred here.
-const RECENTLY: u32 = 4;
+const RECENTLY_DEAD_FACTOR: u32 = 4;
 
 impl Healing {
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -40,24 +40,28 @@ impl Swim {
     /// Starts the timer if a member is dead or a seed may lead to unknown members, and stops it otherwise.
     pub(super) fn arm_healing(&mut self) {
         let is_idle = matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
-        let is_open = |seed: &Seed| seed.may_change() || seed.is_lost(&self.table);
-        let has_reason = !self.table.dead().is_empty() || self.joining.seeds.iter().any(is_open);
-        if is_idle || !has_reason {
+        let may_find_members = |seed: &Seed| seed.may_change() || seed.is_lost(&self.table);
+        let has_candidates = !self.table.dead().is_empty() || self.joining.seeds.iter().any(may_find_members);
+        if is_idle || !has_candidates {
             self.healing.next = None;
         } else if self.healing.next.is_none() {
             let interval = self.heal_interval();
-            let wait = random_part(&mut self.draws.heal, interval);
+            let wait = random_delay(&mut self.rngs.heal, interval);
             self.healing.next = Some(self.now + wait.max(Duration::from_nanos(1)));
         }
     }
 
     /// Restarts the timer with a short interval, because no live member is left.
-    pub(super) fn healing_begins_anew(&mut self) {
+    pub(super) fn reset_heal_timer(&mut self) {
         self.healing.next = None;
     }
 
     fn heal_interval(&self) -> Duration {
-        if self.lifecycle == Lifecycle::Isolated { ALONE_INTERVAL } else { self.config.timing.heal_interval }
+        if self.lifecycle == Lifecycle::Isolated {
+            ISOLATED_INTERVAL
+        } else {
+            self.config.timing.heal_interval
+        }
     }
 
     pub(super) fn heal_if_due(&mut self) {
@@ -66,74 +70,74 @@ impl Swim {
         }
         self.healing.next = Some(self.now + self.heal_interval());
         if self.lifecycle == Lifecycle::Isolated {
-            for _ in 0..ALONE_TRIES {
-                self.try_one();
+            for _ in 0..ISOLATED_ATTEMPTS {
+                self.attempt_heal();
             }
             return;
         }
         let n = to_u64(self.table.size());
-        if self.draws.heal.chance(TRIES.min(n), n) {
-            self.try_one();
+        if self.rngs.heal.chance(CLUSTER_ATTEMPTS.min(n), n) {
+            self.attempt_heal();
         }
     }
 
     /// Pings one dead member or one lost seed.
-    fn try_one(&mut self) {
+    fn attempt_heal(&mut self) {
         for seed in self.joining.seeds.iter_mut().filter(|seed| seed.is_lookup_due(self.now)) {
             self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
         }
         // Dead members may be many, and seeds are few: half of the attempts go to a lost seed.
         let seeds = &self.joining.seeds;
         let lost: Vec<usize> = (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
-        if !lost.is_empty() && (self.table.dead().is_empty() || self.draws.heal.chance(1, 2)) {
+        if !lost.is_empty() && (self.table.dead().is_empty() || self.rngs.heal.chance(1, 2)) {
             let bound = to_u64(lost.len());
-            let chosen = to_usize(self.draws.heal.below(bound));
-            self.try_seed(lost[chosen]);
+            let chosen = to_usize(self.rngs.heal.below(bound));
+            self.ping_seed(lost[chosen]);
             return;
         }
         // Members that died recently are more likely to be back, so they get half of the other attempts.
-        let recently = self
+        let recently_dead = self
             .tombstones
-            .recently_dead(self.now, self.config.timing.recently_dead.saturating_mul(RECENTLY));
-        if recently > 0 && self.draws.heal.chance(1, 2) {
-            let bound = to_u64(recently);
-            let chosen = to_usize(self.draws.heal.below(bound));
+            .recently_dead(self.now, self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR));
+        if recently_dead > 0 && self.rngs.heal.chance(1, 2) {
+            let bound = to_u64(recently_dead);
+            let chosen = to_usize(self.rngs.heal.below(bound));
             let id = self.tombstones.recent(chosen).filter(|id| self.is_dead(*id));
             if let Some(to) = id.and_then(|id| self.target_of(id)) {
-                self.call_back(to);
+                self.send_heal_ping(to);
                 return;
             }
         }
         // Members that have left are not pinged. A few random draws look for one that is dead.
         for _ in 0..4 {
-            let Some(place) = self.table.random_dead(&mut self.draws.heal) else { return };
-            let to = self.target_at(place);
-            if self.table.entry(place).state == State::Dead && to.address.port() != 0 {
-                self.call_back(to);
+            let Some(index) = self.table.random_dead(&mut self.rngs.heal) else { return };
+            let to = self.target_at(index);
+            if self.table.entry(index).state == State::Dead && to.address.port() != 0 {
+                self.send_heal_ping(to);
                 return;
             }
         }
     }
 
-    fn call_back(&mut self, to: Target) {
+    fn send_heal_ping(&mut self, to: Target) {
         self.stats.heal_pings += 1;
         self.send(to, Kind::HealPing, Body::Empty, 0, FirstItem::OwnRecord);
     }
 
     fn is_dead(&self, id: NodeId) -> bool {
-        self.table.find(id).is_some_and(|place| self.table.entry(place).state == State::Dead)
+        self.table.find(id).is_some_and(|index| self.table.entry(index).state == State::Dead)
     }
 
     /// Pings addresses of a seed at which no live member is known.
-    pub(super) fn try_seed(&mut self, seed: usize) {
-        for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.draws.heal) {
-            self.call_back(Target { id: None, address });
+    pub(super) fn ping_seed(&mut self, seed: usize) {
+        for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.rngs.heal) {
+            self.send_heal_ping(Target { id: None, address });
         }
     }
 
     /// Handles the answer to a heal ping.
-    pub(super) fn healed(&mut self, header: &Header, to: Target) {
-        self.joining.note_member(to.address, header.source);
+    pub(super) fn handle_heal_ack(&mut self, header: &Header, to: Target) {
+        self.joining.record_member(to.address, header.source);
         if header.membership_hash != self.table.hash() {
             self.compare_tables(to);
         }

@@ -29,24 +29,24 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 
 impl Joining {
     pub(super) fn start(seeds: &[PeerName]) -> Joining {
-        Joining { seeds: seeds.iter().map(Seed::new).collect(), retry: None, attempts: 0 }
+        Joining { seeds: seeds.iter().map(Seed::new).collect(), retry_at: None, attempts: 0 }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.retry
+        self.retry_at
     }
 
     /// Notes that `member` answered at `address`.
-    pub(super) fn note_member(&mut self, address: SocketAddr, member: NodeId) {
+    pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
         for seed in &mut self.seeds {
-            seed.note_member(address, member);
+            seed.record_member(address, member);
         }
     }
 }
 
 impl Swim {
     /// Requests the addresses of all seeds, to send join requests there.
-    pub(super) fn ask_for_seeds(&mut self) {
+    pub(super) fn resolve_seeds(&mut self) {
         if self.lifecycle != Lifecycle::Joining {
             return;
         }
@@ -55,29 +55,29 @@ impl Swim {
         }
         let delay = BACKOFF.after_retries(self.joining.attempts);
         self.joining.attempts += 1;
-        self.joining.retry = Some(self.now + with_jitter(delay, &mut self.draws.heal));
+        self.joining.retry_at = Some(self.now + with_jitter(delay, &mut self.rngs.heal));
     }
 
     pub(super) fn join_if_due(&mut self) {
-        if self.joining.retry.is_some_and(|at| at <= self.now) {
-            self.joining.retry = None;
-            self.ask_for_seeds();
+        if self.joining.retry_at.is_some_and(|at| at <= self.now) {
+            self.joining.retry_at = None;
+            self.resolve_seeds();
         }
     }
 
     /// Stores the addresses of a seed, and contacts those at which no live member is known.
-    pub(super) fn resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
+    pub(super) fn handle_resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
         let seed = self.joining.seeds.iter().position(|seed| seed.name == *name);
         let Some(seed) = seed.filter(|_| !addresses.is_empty()) else { return };
-        self.joining.seeds[seed].store(addresses, self.config.address, &self.table, &mut self.draws.heal);
+        self.joining.seeds[seed].store(addresses, self.config.address, &self.table, &mut self.rngs.heal);
         match self.lifecycle {
             Lifecycle::Joining => {
-                for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.draws.heal) {
+                for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.rngs.heal) {
                     let card = self.own_card();
-                    self.ask(Target { id: None, address }, Purpose::Join, Question::Join(card));
+                    self.send_request(Target { id: None, address }, Purpose::Join, Question::Join(card));
                 }
             }
-            Lifecycle::Active | Lifecycle::Isolated => self.try_seed(seed),
+            Lifecycle::Active | Lifecycle::Isolated => self.ping_seed(seed),
             Lifecycle::Idle | Lifecycle::Leaving | Lifecycle::Gone | Lifecycle::Fenced => {}
         }
     }
@@ -85,17 +85,17 @@ impl Swim {
     /// Sends a join request to a member that the application has discovered, unless it is considered alive at that address.
     ///
     /// Another address may be that of a clone without seeds, which would otherwise never be detected.
-    pub(super) fn met(&mut self, id: NodeId, address: SocketAddr) {
+    pub(super) fn handle_discovered(&mut self, id: NodeId, address: SocketAddr) {
         let live_at =
             self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
-        if id == self.config.id || live_at == Some(address) || is_leaving || self.is_asking_to_join(id) {
+        if id == self.config.id || live_at == Some(address) || is_leaving || self.has_open_join_request(id) {
             return;
         }
         // With the ID, the transport would use its connection to the other address.
         let id = if live_at.is_some() { None } else { Some(id) };
         let card = self.own_card();
-        self.ask(Target { id, address }, Purpose::Join, Question::Join(card));
+        self.send_request(Target { id, address }, Purpose::Join, Question::Join(card));
     }
 
     fn own_card(&self) -> Card {
@@ -103,10 +103,10 @@ impl Swim {
     }
 
     /// Returns the record of a member, with its metadata if that is short.
-    pub(super) fn card(&self, place: MemberIndex) -> Card {
-        let record = self.table.record(place);
+    pub(super) fn card(&self, index: MemberIndex) -> Card {
+        let record = self.table.record(index);
         let own = Some(&self.config.metadata[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
-        let metadata = if place == MemberIndex::OWN { own } else { self.descriptions.inline(&record) };
+        let metadata = if index == MemberIndex::OWN { own } else { self.metadata_cache.inline(&record) };
         Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
 
@@ -114,18 +114,18 @@ impl Swim {
     ///
     /// That is the case when the current epoch is known only from an accusation, and the record that belongs to
     /// it has not arrived.
-    pub(super) fn card_if_said(&self, place: MemberIndex) -> Option<Card> {
-        (!self.table.entry(place).is_record_outdated).then(|| self.card(place))
+    pub(super) fn current_card(&self, index: MemberIndex) -> Option<Card> {
+        (!self.table.entry(index).is_record_outdated).then(|| self.card(index))
     }
 
-    pub(super) fn apply_card(&mut self, card: &Card, is_first_hand: bool, is_news: bool) {
+    pub(super) fn apply_card(&mut self, card: &Card, is_first_hand: bool, should_gossip: bool) {
         let metadata = Some(&card.metadata[..]).filter(|bytes| !bytes.is_empty());
-        self.apply_alive(&card.record, metadata, is_first_hand, is_news);
+        self.apply_alive(&card.record, metadata, is_first_hand, should_gossip);
     }
 
     /// Answers a join request, and adds the new member to the table.
-    pub(super) fn welcome(&mut self, from: NodeId, card: &Card) -> Answer {
-        let known = self.table.find(from).map(|place| self.table.entry(place));
+    pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
+        let known = self.table.find(from).map(|index| self.table.entry(index));
         let known = known.map(|entry| (entry.epoch, entry.boot)).filter(|known| known.1 != card.record.boot);
         if card.record.id == from {
             self.apply_card(card, true, true);
@@ -133,48 +133,50 @@ impl Swim {
             self.stats.forged += 1;
         }
         let mut cards = vec![self.own_card()];
-        let mut places: Vec<MemberIndex> = Vec::new();
+        let mut indexes: Vec<MemberIndex> = Vec::new();
         for _ in 0..(WELCOME_MAX * 2) {
-            let Some(place) = self.table.random_live(&mut self.draws.heal) else { break };
-            if self.table.entry(place).id() != from && !places.contains(&place) && places.len() < WELCOME_MAX
+            let Some(index) = self.table.random_live(&mut self.rngs.heal) else { break };
+            if self.table.entry(index).id() != from
+                && !indexes.contains(&index)
+                && indexes.len() < WELCOME_MAX
             {
-                places.push(place);
+                indexes.push(index);
             }
         }
-        cards.extend(places.into_iter().filter_map(|place| self.card_if_said(place)));
+        cards.extend(indexes.into_iter().filter_map(|index| self.current_card(index)));
         Answer::Welcome { cards, known }
     }
 
     /// Processes the answer to a join request.
-    pub(super) fn welcomed(
+    pub(super) fn handle_welcome(
         &mut self,
         to: Target,
         from: NodeId,
         cards: Vec<Card>,
         known: Option<(Epoch, u32)>,
     ) {
-        self.joining.note_member(to.address, from);
+        self.joining.record_member(to.address, from);
         if let Some((epoch, boot)) = known {
             self.apply_own_id_claim(epoch, boot, None);
         }
         for card in cards.iter().take(WELCOME_MAX + 1) {
             self.apply_card(card, card.record.id == from, false);
         }
-        self.news.put(&self.table, MemberIndex::OWN);
+        self.broadcasts.put(&self.table, MemberIndex::OWN);
         self.compare_tables(to);
     }
 
     /// Updates the lifecycle state, which depends on whether live members are known.
     pub(super) fn update_lifecycle(&mut self) {
-        let has_company = !self.table.live().is_empty();
-        match (self.lifecycle, has_company) {
+        let has_live_peers = !self.table.live().is_empty();
+        match (self.lifecycle, has_live_peers) {
             (Lifecycle::Idle | Lifecycle::Joining, true) => {
                 self.lifecycle = Lifecycle::Active;
-                self.joining.retry = None;
+                self.joining.retry_at = None;
             }
             (Lifecycle::Active, false) => {
                 self.lifecycle = Lifecycle::Isolated;
-                self.healing_begins_anew();
+                self.reset_heal_timer();
                 self.emit(Event::Isolated);
             }
             (Lifecycle::Isolated, true) => {

@@ -13,11 +13,11 @@ use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 
 /// Number of acks that are enough.
-const ACKS: usize = 3;
+const ACKS_NEEDED: usize = 3;
 /// Maximum number of rounds, one per gossip interval.
 const ROUNDS_MAX: u32 = 15;
 /// Number of further rounds in which the remaining updates are sent.
-const ROUNDS_MORE: u32 = 3;
+const FINAL_ROUNDS: u32 = 3;
 
 impl LeaveState {
     pub(super) fn deadline(&self) -> Instant {
@@ -34,8 +34,9 @@ impl Swim {
         self.raise_epoch_above(self.own.record().epoch);
         self.lifecycle = Lifecycle::Leaving;
         let sequences = Vec::new();
-        let ends_in = None;
-        self.leave_state = Some(LeaveState { next: self.now, rounds: 0, sequences, acks: 0, ends_in });
+        let final_rounds_left = None;
+        self.leave_state =
+            Some(LeaveState { next: self.now, rounds: 0, sequences, acks: 0, final_rounds_left });
         self.announce_leave();
     }
 
@@ -47,34 +48,34 @@ impl Swim {
 
     /// Runs one round: sends the announcement to some random members, unless there are enough acks.
     fn announce_leave(&mut self) {
-        let count = to_usize(self.table.size().ilog2()).max(ACKS);
-        let needed = ACKS.min(self.table.live().len());
+        let count = to_usize(self.table.size().ilog2()).max(ACKS_NEEDED);
+        let needed = ACKS_NEEDED.min(self.table.live().len());
         let interval = self.config.timing.gossip_interval;
         let Some(leave_state) = &mut self.leave_state else { return };
         leave_state.rounds += 1;
         leave_state.next = self.now + interval;
         if leave_state.acks >= needed || leave_state.rounds > ROUNDS_MAX {
-            let left = leave_state.ends_in.get_or_insert(ROUNDS_MORE);
-            if *left == 0 || needed == 0 {
+            let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_ROUNDS);
+            if *rounds_left == 0 || needed == 0 {
                 self.leave_state = None;
                 self.lifecycle = Lifecycle::Gone;
                 self.emit(Event::Left(self.config.id));
                 return;
             }
-            *left -= 1;
+            *rounds_left -= 1;
             return;
         }
-        for place in self.random_helpers(count, self.config.id) {
-            let sequence = self.probing.number();
+        for index in self.random_helpers(count, self.config.id) {
+            let sequence = self.probing.next_sequence();
             if let Some(leave_state) = &mut self.leave_state {
                 leave_state.sequences.push(sequence);
             }
-            let to = self.target_at(place);
+            let to = self.target_at(index);
             self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::OwnRecord);
         }
     }
 
-    pub(super) fn leave_acknowledged(&mut self, sequence: u32) {
+    pub(super) fn handle_leave_ack(&mut self, sequence: u32) {
         if let Some(leave_state) = &mut self.leave_state
             && let Some(position) = leave_state.sequences.iter().position(|sent| *sent == sequence)
         {

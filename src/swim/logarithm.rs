@@ -15,9 +15,9 @@ const LN: [u64; 9] = [0, 45_426, 71_999, 90_852, 105_476, 117_424, 127_527, 136_
 /// Returns the binary logarithm of `n` in fixed point, rounded down. For 0 it returns that of 1.
 pub(super) fn log2(n: u64) -> u64 {
     let n = n.max(1);
-    let whole = u64::from(n.ilog2());
+    let integer_part = u64::from(n.ilog2());
     // The mantissa is a number from 1 to 2 with 31 fractional bits. Squaring it doubles its logarithm.
-    let mut mantissa = if whole >= 31 { n >> (whole - 31) } else { n << (31 - whole) };
+    let mut mantissa = if integer_part >= 31 { n >> (integer_part - 31) } else { n << (31 - integer_part) };
     let mut fraction = 0;
     for _ in 0..16 {
         mantissa = (mantissa * mantissa) >> 31;
@@ -27,7 +27,7 @@ pub(super) fn log2(n: u64) -> u64 {
             fraction += 1;
         }
     }
-    (whole << 16) + fraction
+    (integer_part << 16) + fraction
 }
 
 /// Returns the decimal logarithm of `n` in fixed point. It is exact for powers of ten.

@@ -47,14 +47,14 @@ impl Swim {
         }
         let in_zone = self.suspicions.in_zone(zone) + 1;
         let normal_max = NORMAL_SUSPECTS_MAX.max(self.table.size() / 20);
-        let zone_is_gone = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
-        if size > normal_max || zone_is_gone {
+        let is_zone_unreachable = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
+        if size > normal_max || is_zone_unreachable {
             let timing = &self.config.timing;
             let n = self.table.size();
             let elapsed = self.period() * self.roll_call.rounds_with_more_silent_than(normal_max);
-            let left = timing.suspicion_longest(n).saturating_sub(elapsed);
-            let until = self.now + left.max(timing.suspicion_shortest(n));
-            self.mass_suspicion = MassSuspicion { until: Some(until), size, is_passing: false };
+            let remaining = timing.max_suspicion_timeout(n).saturating_sub(elapsed);
+            let until = self.now + remaining.max(timing.min_suspicion_timeout(n));
+            self.mass_suspicion = MassSuspicion { until: Some(until), size, is_extended: false };
             self.suspicions.hold(until);
             self.emit(Event::ZoneUnreachable(zone));
         }
@@ -64,9 +64,9 @@ impl Swim {
     /// Handles the answer of a suspect. Returns whether there is a mass suspicion.
     pub(super) fn handle_mass_suspicion_answer(&mut self) -> bool {
         let Some(until) = self.mass_suspicion.until.filter(|until| self.now < *until) else { return false };
-        let shortest = self.config.timing.suspicion_shortest(self.table.size());
-        if until < self.now + shortest && !self.mass_suspicion.is_passing {
-            self.mass_suspicion.is_passing = true;
+        let shortest = self.config.timing.min_suspicion_timeout(self.table.size());
+        if until < self.now + shortest && !self.mass_suspicion.is_extended {
+            self.mass_suspicion.is_extended = true;
             self.mass_suspicion.until = Some(until + shortest);
             self.suspicions.hold(until + shortest);
         }

@@ -100,9 +100,9 @@ pub(super) enum Verdict {
     Incomplete,
 }
 
-/// Decides about a claim of epoch `claimed`, given the known state and epoch of the member in `held`.
-pub(super) fn judge(claim: Claim, claimed: Epoch, held: Option<(State, Epoch)>) -> Verdict {
-    let Some((state, epoch)) = held else {
+/// Decides about a claim of epoch `claimed`, given the known state and epoch of the member in `known`.
+pub(super) fn check_claim(claim: Claim, claimed: Epoch, known: Option<(State, Epoch)>) -> Verdict {
+    let Some((state, epoch)) = known else {
         return if claim == Claim::Suspect { Verdict::Incomplete } else { Verdict::Accept };
     };
     let is_newer = claimed > epoch;
@@ -125,22 +125,22 @@ pub(super) fn judge(claim: Claim, claimed: Epoch, held: Option<(State, Epoch)>) 
 
 /// Address in 18 bytes, where a `SocketAddr` takes 32.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Compact {
+pub(super) struct CompactAddress {
     pub(super) ip: [u8; 16],
     pub(super) port: u16,
 }
 
-impl Compact {
-    pub(super) fn of(address: SocketAddr) -> Compact {
+impl CompactAddress {
+    pub(super) fn of(address: SocketAddr) -> CompactAddress {
         let ip = match address.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
         };
-        Compact { ip: ip.octets(), port: address.port() }
+        CompactAddress { ip: ip.octets(), port: address.port() }
     }
 
     /// Returns the address. An IPv4-mapped IPv6 address becomes an IPv4 address.
-    pub(super) fn socket(self) -> SocketAddr {
+    pub(super) fn to_socket_addr(self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.ip).to_canonical(), self.port)
     }
 }
@@ -178,13 +178,13 @@ mod tests {
             (C::Left, S::Dead, [Ignore, Accept, Accept, Accept]),
             (C::Left, S::Left, [Ignore, Ignore, Accept, Accept]),
         ];
-        let held = epoch(5, 5);
+        let known = epoch(5, 5);
         for (claim, state, expected) in table {
-            let claimed = [epoch(5, 4), held, epoch(5, 6), epoch(6, 0)];
-            let verdicts = claimed.map(|claimed| judge(claim, claimed, Some((state, held))));
+            let claimed = [epoch(5, 4), known, epoch(5, 6), epoch(6, 0)];
+            let verdicts = claimed.map(|claimed| check_claim(claim, claimed, Some((state, known))));
             assert_eq!(verdicts, expected, "{claim:?} about a member that is held {state:?}");
         }
-        let strangers = [C::Alive, C::Suspect, C::Dead, C::Left].map(|claim| judge(claim, held, None));
+        let strangers = [C::Alive, C::Suspect, C::Dead, C::Left].map(|claim| check_claim(claim, known, None));
         assert_eq!(strangers, [Accept, Verdict::Incomplete, Accept, Accept]);
     }
 
@@ -192,7 +192,7 @@ mod tests {
     fn ipv4_and_ipv6_addresses_round_trip() {
         for text in ["10.1.2.3:7946", "[2001:db8::1]:1"] {
             let address: SocketAddr = text.parse().unwrap();
-            assert_eq!(Compact::of(address).socket(), address);
+            assert_eq!(CompactAddress::of(address).to_socket_addr(), address);
         }
     }
 }

@@ -13,7 +13,7 @@ use core::ops::Bound;
 
 use super::member::Record;
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
-use super::state::{Description, Descriptions, Fetch, Purpose};
+use super::state::{CachedMetadata, Fetch, MetadataCache, Purpose};
 use super::{Answer, Event, Question, Swim};
 use crate::base::id::NodeId;
 
@@ -22,15 +22,15 @@ const FETCHES_MAX: usize = 8;
 /// Maximum number of wanted members that one step looks at. Some may be dead, or have a fetch in progress.
 const CANDIDATES_MAX: usize = 64;
 
-impl Descriptions {
+impl MetadataCache {
     pub(super) fn of(&self, id: NodeId) -> &[u8] {
-        self.all.get(&id).map(|held| held.bytes.as_slice()).unwrap_or_default()
+        self.all.get(&id).map(|cached| cached.bytes.as_slice()).unwrap_or_default()
     }
 
     /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
     pub(super) fn inline(&self, record: &Record) -> Option<&[u8]> {
-        let held = self.all.get(&record.id).filter(|held| held.hash == record.metadata_hash)?;
-        Some(&held.bytes[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX)
+        let cached = self.all.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
+        Some(&cached.bytes[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX)
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
@@ -40,90 +40,95 @@ impl Descriptions {
 
     /// Returns the stored version of a member's metadata, or 0 if there is none from the process with this boot number.
     fn version(&self, id: NodeId, boot: u32) -> u32 {
-        self.all.get(&id).filter(|held| held.boot == boot).map_or(0, |held| held.version)
+        self.all.get(&id).filter(|cached| cached.boot == boot).map_or(0, |cached| cached.version)
     }
 
     fn next_wanted(&mut self) -> Option<NodeId> {
-        let behind = self.asked.map_or(Bound::Unbounded, Bound::Excluded);
-        let next =
-            self.wanted.range((behind, Bound::Unbounded)).next().or_else(|| self.wanted.first()).copied()?;
+        let after_last = self.last_requested.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = self
+            .wanted
+            .range((after_last, Bound::Unbounded))
+            .next()
+            .or_else(|| self.wanted.first())
+            .copied()?;
         self.wanted.remove(&next);
-        self.asked = Some(next);
+        self.last_requested = Some(next);
         Some(next)
     }
 }
 
 impl Swim {
     /// Stores the metadata that came with a record, or schedules a request for it.
-    pub(super) fn keep_description(&mut self, record: &Record, metadata: Option<&[u8]>) {
+    pub(super) fn store_metadata(&mut self, record: &Record, metadata: Option<&[u8]>) {
         let Record { id, boot, metadata_version: version, metadata_hash: hash, .. } = *record;
         if version == 0 {
-            self.descriptions.forget(id);
+            self.metadata_cache.forget(id);
             return;
         }
-        let held_version = self.descriptions.version(id, boot);
+        let cached_version = self.metadata_cache.version(id, boot);
         // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
         let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
-        if let Some(held) = self.descriptions.all.get_mut(&id).filter(|held| held.hash == hash) {
-            held.boot = boot;
-            held.version = version.max(held_version);
-        } else if hash_of(bytes) == hash && version >= held_version {
-            self.descriptions.all.insert(id, Description { bytes: bytes.to_vec(), hash, boot, version });
+        if let Some(cached) = self.metadata_cache.all.get_mut(&id).filter(|cached| cached.hash == hash) {
+            cached.boot = boot;
+            cached.version = version.max(cached_version);
+        } else if hash_of(bytes) == hash && version >= cached_version {
+            self.metadata_cache.all.insert(id, CachedMetadata { bytes: bytes.to_vec(), hash, boot, version });
         } else {
-            return self.want_description(id);
+            return self.schedule_metadata_fetch(id);
         }
-        self.descriptions.wanted.remove(&id);
+        self.metadata_cache.wanted.remove(&id);
     }
 
-    pub(super) fn want_description(&mut self, id: NodeId) {
+    pub(super) fn schedule_metadata_fetch(&mut self, id: NodeId) {
         if self.table.find(id).is_some() {
-            self.descriptions.wanted.insert(id);
+            self.metadata_cache.wanted.insert(id);
         }
     }
 
     /// Requests missing metadata, up to the limit on fetches in progress.
-    pub(super) fn fetch_descriptions(&mut self) {
-        for _ in 0..self.descriptions.wanted.len().min(CANDIDATES_MAX) {
+    pub(super) fn fetch_metadata(&mut self) {
+        for _ in 0..self.metadata_cache.wanted.len().min(CANDIDATES_MAX) {
             if self.calls.fetches().count() >= FETCHES_MAX {
                 return;
             }
-            let Some(id) = self.descriptions.next_wanted() else { return };
-            let Some(place) = self.table.find(id).filter(|place| self.held(*place).0.is_live()) else {
+            let Some(id) = self.metadata_cache.next_wanted() else { return };
+            let Some(index) = self.table.find(id).filter(|index| self.state_and_epoch(*index).0.is_live())
+            else {
                 continue;
             };
-            let entry = self.table.entry(place);
-            let purpose = Purpose::Metadata(Fetch { of: id, epoch: entry.epoch, boot: entry.boot });
+            let entry = self.table.entry(index);
+            let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
             // With one fetch per owner, its answers arrive in order.
-            let is_open = self.calls.fetches().any(|of| of == id);
-            if is_open || !self.ask(self.target_at(place), purpose, Question::Metadata) {
-                self.want_description(id);
+            let is_open = self.calls.fetches().any(|owner| owner == id);
+            if is_open || !self.send_request(self.target_at(index), purpose, Question::Metadata) {
+                self.schedule_metadata_fetch(id);
             }
         }
     }
 
-    pub(super) fn own_description(&self) -> Answer {
+    pub(super) fn answer_metadata_request(&self) -> Answer {
         Answer::Metadata { version: self.own.record().metadata_version, bytes: self.config.metadata.clone() }
     }
 
     /// Stores metadata that was fetched from its owner, and starts the next fetch.
-    pub(super) fn described(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
-        let id = fetch.of;
-        let Some(place) = self.table.find(id) else { return };
-        let record = self.table.record(place);
+    pub(super) fn handle_metadata(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
+        let id = fetch.owner;
+        let Some(index) = self.table.find(id) else { return };
+        let record = self.table.record(index);
         let hash = hash_of(&bytes);
-        let fits = record.metadata_version == version && record.metadata_hash == hash;
-        let is_newer = record.boot == fetch.boot && version > self.descriptions.version(id, record.boot);
-        if (fits || is_newer) && bytes.len() <= METADATA_MAX {
-            self.descriptions.all.insert(id, Description { bytes, hash, boot: record.boot, version });
+        let matches_record = record.metadata_version == version && record.metadata_hash == hash;
+        let is_newer = record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);
+        if (matches_record || is_newer) && bytes.len() <= METADATA_MAX {
+            self.metadata_cache.all.insert(id, CachedMetadata { bytes, hash, boot: record.boot, version });
             self.emit(Event::Updated(id));
         }
-        if fits {
-            self.descriptions.wanted.remove(&id);
+        if matches_record {
+            self.metadata_cache.wanted.remove(&id);
         } else if version <= record.metadata_version && record.epoch == fetch.epoch {
             // The owner answered after it had published this record, so another member altered the record on the way.
             // The owner must publish it again with a higher epoch.
             self.accuse(id, record.epoch);
         }
-        self.fetch_descriptions();
+        self.fetch_metadata();
     }
 }

@@ -86,7 +86,7 @@ use serde::{Deserialize, Serialize};
 use self::gossip::BroadcastQueue;
 use self::outbox::Outbox;
 use self::state::{
-    Calls, Descriptions, Effect, Healing, Joining, LeaveState, LocalMember, MassSuspicion, Probing,
+    Calls, Effect, Healing, Joining, LeaveState, LocalMember, MassSuspicion, MetadataCache, Probing,
     RateLimit, Relays, RollCall, Sender, Suspicions, Syncing, Tombstones,
 };
 use self::table::{MemberIndex, Table};
@@ -137,14 +137,14 @@ pub struct Swim {
     /// Earliest deadline of all timers, as of the last step.
     due: Option<Instant>,
     /// Earliest deadline of all timers except the probe's, which is the only one that changes in most steps.
-    others_due: Option<Instant>,
+    other_timers_due: Option<Instant>,
     lifecycle: Lifecycle,
     /// Hash of the cluster name. Datagrams with another tag are dropped.
     tag: [u8; 4],
     wall: WallSeconds,
     outputs: Outbox,
     table: Table,
-    news: BroadcastQueue,
+    broadcasts: BroadcastQueue,
     sender: Sender,
     own: LocalMember,
     probing: Probing,
@@ -161,8 +161,8 @@ pub struct Swim {
     stats: Stats,
     calls: Calls,
     mass_suspicion: MassSuspicion,
-    descriptions: Descriptions,
-    draws: RandomStreams,
+    metadata_cache: MetadataCache,
+    rngs: RandomStreams,
 }
 
 /// Independent random streams, one for each purpose.
@@ -195,7 +195,7 @@ impl Swim {
     pub fn start(config: Config, start: Start, now: Instant) -> Result<Swim, ConfigError> {
         config.validate()?;
         let Start { wall, remembered, seed } = start;
-        let mut draws = RandomStreams {
+        let mut rngs = RandomStreams {
             probe: seed.stream("swim probe", 0),
             gossip: seed.stream("swim gossip", 0),
             heal: seed.stream("swim heal", 0),
@@ -203,7 +203,7 @@ impl Swim {
             roll_call: seed.stream("swim roll call", 0),
         };
         let own = LocalMember::start(&config, Epoch::at_start(wall, remembered));
-        let first_probe = now + random_part(&mut draws.probe, config.timing.period);
+        let first_probe = now + random_delay(&mut rngs.probe, config.timing.period);
         let lifecycle = if config.seeds.is_empty() { Lifecycle::Idle } else { Lifecycle::Joining };
         let mut swim = Swim {
             tag: message::tag_of(&config.cluster),
@@ -211,7 +211,7 @@ impl Swim {
             wall,
             lifecycle,
             table: Table::new(own.record()),
-            news: BroadcastQueue::default(),
+            broadcasts: BroadcastQueue::default(),
             sender: Sender::start(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
@@ -224,18 +224,18 @@ impl Swim {
             syncing: Syncing::start(now, config.timing.sync_interval),
             own,
             tombstones: Tombstones::default(),
-            descriptions: Descriptions::default(),
+            metadata_cache: MetadataCache::default(),
             leave_state: None,
             rate_limit: RateLimit::default(),
-            draws,
+            rngs,
             due: None,
-            others_due: None,
+            other_timers_due: None,
             outputs: Outbox::default(),
             stats: Stats::default(),
             config,
         };
-        swim.ask_for_seeds();
-        swim.settle();
+        swim.resolve_seeds();
+        swim.finish_step();
         Ok(swim)
     }
 
@@ -245,16 +245,16 @@ impl Swim {
     /// outputs, including the initial requests to resolve the seeds.
     pub fn introduce(&mut self, record: &Record) {
         self.apply_alive(record, None, true, false);
-        self.settle();
+        self.finish_step();
         self.outputs.clear();
     }
 
     /// Changes the address of this member, and announces it to the others.
     pub fn relocate(&mut self, now: Instant, address: SocketAddr) {
-        self.note_time(now);
+        self.advance_time(now);
         if !self.is_silent() {
             self.change_address(address);
-            self.settle();
+            self.finish_step();
         }
     }
 
@@ -299,7 +299,7 @@ impl Swim {
     /// Returns the number of queued membership updates.
     #[must_use]
     pub fn backlog(&self) -> usize {
-        self.news.len()
+        self.broadcasts.len()
     }
 
     /// Returns the number of suspicions in progress.
@@ -311,7 +311,7 @@ impl Swim {
     /// Returns the local view of a member, or `None` if the member is unknown.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<Member> {
-        self.table.find(id).map(|place| self.view(place))
+        self.table.find(id).map(|index| self.view(index))
     }
 
     /// Returns the latest metadata of a member that has arrived.
@@ -320,7 +320,7 @@ impl Swim {
     /// has arrived.
     #[must_use]
     pub fn metadata(&self, id: NodeId) -> &[u8] {
-        if id == self.config.id { &self.config.metadata } else { self.descriptions.of(id) }
+        if id == self.config.id { &self.config.metadata } else { self.metadata_cache.of(id) }
     }
 
     /// Returns all known members, including dead ones.
@@ -328,7 +328,7 @@ impl Swim {
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         let all = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
-        all.chain(self.table.dead().iter().copied()).map(|place| self.view(place))
+        all.chain(self.table.dead().iter().copied()).map(|index| self.view(index))
     }
 
     /// Returns the counters of this member.
@@ -359,22 +359,22 @@ impl Swim {
         let own = self.table.entry(MemberIndex::OWN);
         assert_eq!(own.state, State::Alive, "a member considers itself alive");
         assert_eq!(own.epoch, self.own.record().epoch, "our entry is our word");
-        assert!(self.news.len() <= self.table.len(), "each member is one piece of news at most");
-        self.news.assert_invariants(&self.table);
+        assert!(self.broadcasts.len() <= self.table.len(), "each member is one piece of news at most");
+        self.broadcasts.assert_invariants(&self.table);
         let suspects =
-            self.table.live().iter().filter(|place| self.table.entry(**place).state == State::Suspect);
+            self.table.live().iter().filter(|index| self.table.entry(**index).state == State::Suspect);
         assert_eq!(suspects.count(), self.suspicions.len(), "each suspect has its time");
         self.relays.assert_invariants();
         self.roll_call.assert_invariants();
     }
 
-    fn view(&self, place: MemberIndex) -> Member {
-        let entry = self.table.entry(place);
-        Member { record: self.table.record(place), state: entry.state, since: entry.since }
+    fn view(&self, index: MemberIndex) -> Member {
+        let entry = self.table.entry(index);
+        Member { record: self.table.record(index), state: entry.state, since: entry.since }
     }
 
     /// Returns the driver's time in whole seconds, the resolution of the table.
-    fn second(&self) -> u32 {
+    fn now_seconds(&self) -> u32 {
         saturating_u32(self.now.as_nanos() / 1_000_000_000)
     }
 
@@ -396,7 +396,7 @@ impl Swim {
     /// If a timer fires late by more than half a period, the process was paused. Answers may have arrived in
     /// the meantime without being processed, so timeouts that expired during the pause prove nothing (the stall
     /// rule).
-    fn note_time(&mut self, now: Instant) {
+    fn advance_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         // A timer that was due before the last call was already late then, and that delay has been counted.
         let since = self.due.map(|due| due.max(self.now));
@@ -412,22 +412,22 @@ impl Swim {
         if !self.config.caution.stall {
             return;
         }
-        self.void_probe();
+        self.discard_probe();
         self.suspicions.extend(stall);
         self.mass_suspicion.extend(stall);
         self.syncing.extend(stall);
         self.relays.clear();
         self.roll_call.postpone(self.now + self.period());
-        self.adjust_awareness(2);
-        self.others_due = self.next_other();
+        self.raise_awareness(2);
+        self.other_timers_due = self.other_timers_deadline();
     }
 
     /// Updates the lifecycle state and all timers after a step.
-    fn settle(&mut self) {
+    fn finish_step(&mut self) {
         self.update_lifecycle();
         self.arm_gossip();
         self.arm_healing();
-        self.others_due = self.next_other();
+        self.other_timers_due = self.other_timers_deadline();
         self.due = if self.is_silent() { None } else { Some(self.next_due()) };
     }
 
@@ -435,8 +435,8 @@ impl Swim {
     ///
     /// Nearly all steps of a quiet member are like that, and checking everything else would be most of their
     /// cost.
-    fn rest(&mut self) {
-        debug_assert_eq!(self.others_due, self.next_other(), "only the probe has changed");
+    fn finish_probe_step(&mut self) {
+        debug_assert_eq!(self.other_timers_due, self.other_timers_deadline(), "only the probe has changed");
         debug_assert!(self.sender.has_settled(), "there was no news before the step either");
         debug_assert!(
             !self.syncing.has_accusations() || self.sender.deadline().is_some(),
@@ -447,15 +447,15 @@ impl Swim {
 
     /// Checks that no updates are queued and no suspicion or roll call is in progress.
     fn is_quiet(&self) -> bool {
-        self.news.len() == 0 && self.suspicions.len() == 0 && self.roll_call.deadline().is_none()
+        self.broadcasts.len() == 0 && self.suspicions.len() == 0 && self.roll_call.deadline().is_none()
     }
 
     fn next_due(&self) -> Instant {
         let probe = self.probing.deadline();
-        self.others_due.map_or(probe, |due| due.min(probe))
+        self.other_timers_due.map_or(probe, |due| due.min(probe))
     }
 
-    fn next_other(&self) -> Option<Instant> {
+    fn other_timers_deadline(&self) -> Option<Instant> {
         let timers = [
             self.suspicions.deadline(),
             self.relays.deadline(),
@@ -475,37 +475,37 @@ impl Machine for Swim {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        self.note_time(now);
+        self.advance_time(now);
         if self.is_silent() {
             return;
         }
         match input {
             Input::Datagram { from, via, bytes } => {
-                if self.receive(from, via, bytes) == Effect::ProbeAlone {
-                    return self.rest();
+                if self.receive(from, via, bytes) == Effect::ProbeOnly {
+                    return self.finish_probe_step();
                 }
             }
-            Input::Asked { call, from, question } => self.asked(call, from, question),
-            Input::Answered { call, from, answer } => self.answered(call, from, answer),
-            Input::Unanswered { call } => self.unanswered(call),
-            Input::Resolved { name, addresses } => self.resolved(&name, addresses),
-            Input::Met { id, address } => self.met(id, address),
-            Input::WallClock(wall) => self.note_wall(wall),
-            Input::Describe(metadata) => self.describe(metadata),
+            Input::Asked { call, from, question } => self.handle_request(call, from, question),
+            Input::Answered { call, from, answer } => self.handle_response(call, from, answer),
+            Input::Unanswered { call } => self.handle_request_failure(call),
+            Input::Resolved { name, addresses } => self.handle_resolved(&name, addresses),
+            Input::Met { id, address } => self.handle_discovered(id, address),
+            Input::WallClock(wall) => self.set_wall_clock(wall),
+            Input::Describe(metadata) => self.set_metadata(metadata),
             Input::Leave => self.leave(),
         }
-        self.settle();
+        self.finish_step();
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.note_time(now);
+        self.advance_time(now);
         if self.is_silent() {
             return;
         }
         let was_quiet = self.is_quiet();
         self.probe_if_due();
-        if was_quiet && self.is_quiet() && self.others_due.is_none_or(|due| due > now) {
-            return self.rest();
+        if was_quiet && self.is_quiet() && self.other_timers_due.is_none_or(|due| due > now) {
+            return self.finish_probe_step();
         }
         // This comes after the probe, because a failed probe may confirm a suspicion.
         self.expire_suspicions();
@@ -515,7 +515,7 @@ impl Machine for Swim {
         self.join_if_due();
         self.leave_if_due();
         self.expire_tombstones();
-        self.settle();
+        self.finish_step();
     }
 
     fn poll(&mut self) -> Option<Output> {
@@ -541,7 +541,7 @@ impl fmt::Debug for Swim {
 const STALL_MIN: Duration = Duration::from_millis(50);
 
 /// Returns a random duration in `0..whole`.
-fn random_part(draws: &mut Stream, whole: Duration) -> Duration {
-    let nanos = saturating_u64(whole.as_nanos()).max(1);
-    Duration::from_nanos(draws.below(nanos))
+fn random_delay(rng: &mut Stream, bound: Duration) -> Duration {
+    let nanos = saturating_u64(bound.as_nanos()).max(1);
+    Duration::from_nanos(rng.below(nanos))
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Output;
 
 /// Capacity of the queue that is kept when it is empty.
-const KEPT: usize = 64;
+const RETAINED_CAPACITY: usize = 64;
 
 /// Outputs, in the order in which they were added.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -31,8 +31,8 @@ impl Outbox {
 
     pub(super) fn pop(&mut self) -> Option<Output> {
         let output = self.first.take().or_else(|| self.others.pop_front());
-        if output.is_none() && self.others.capacity() > KEPT {
-            self.others.shrink_to(KEPT);
+        if output.is_none() && self.others.capacity() > RETAINED_CAPACITY {
+            self.others.shrink_to(RETAINED_CAPACITY);
         }
         output
     }
@@ -61,8 +61,8 @@ mod tests {
         for number in 1..1000 {
             assert_eq!(outbox.pop(), Some(output(number)));
         }
-        assert!(outbox.others.capacity() > KEPT);
+        assert!(outbox.others.capacity() > RETAINED_CAPACITY);
         assert_eq!(outbox.pop(), None);
-        assert_eq!(outbox.others.capacity(), KEPT);
+        assert_eq!(outbox.others.capacity(), RETAINED_CAPACITY);
     }
 }

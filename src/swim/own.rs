@@ -25,7 +25,7 @@ use core::time::Duration;
 
 use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
-use super::member::{Compact, Record, State};
+use super::member::{CompactAddress, Record, State};
 use super::message::{Body, Kind, METADATA_MAX, hash_of};
 use super::send::FirstItem;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
@@ -43,7 +43,7 @@ const DUPLICATE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration
 /// with a higher epoch.
 const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
-const WITNESSES: usize = 16;
+const CLOCK_WITNESSES_MAX: usize = 16;
 
 impl RelativeStart {
     fn of(duplicate: Epoch, own: Epoch) -> RelativeStart {
@@ -67,7 +67,7 @@ impl LocalMember {
             metadata_version: u32::from(has_metadata),
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
-        LocalMember { record, stale_answered: None, conflict_reported: None, duplicate: None }
+        LocalMember { record, stale_answered_at: None, conflict_reported_at: None, duplicate: None }
     }
 
     pub(super) fn record(&self) -> &Record {
@@ -75,15 +75,20 @@ impl LocalMember {
     }
 
     /// Checks that a claim with this member's current epoch is its own.
-    fn said(&self, boot: u32, address: Option<SocketAddr>) -> bool {
-        let is_here = |address| Compact::of(address) == Compact::of(self.record.address);
-        boot == self.record.boot && address.is_none_or(is_here)
+    fn is_own_claim(&self, boot: u32, address: Option<SocketAddr>) -> bool {
+        let is_own_address = |address| CompactAddress::of(address) == CompactAddress::of(self.record.address);
+        boot == self.record.boot && address.is_none_or(is_own_address)
     }
 }
 
 impl Swim {
     /// Handles a claim that this member is suspect, dead or gone.
-    pub(super) fn accused(&mut self, epoch: Epoch, by: Option<NodeId>, back: Option<Target>) {
+    pub(super) fn handle_own_accusation(
+        &mut self,
+        epoch: Epoch,
+        by: Option<NodeId>,
+        reply_to: Option<Target>,
+    ) {
         if self.lifecycle == Lifecycle::Leaving {
             return;
         }
@@ -93,23 +98,23 @@ impl Swim {
             return;
         }
         if epoch < own {
-            self.answer_stale(back);
+            self.answer_stale_accusation(reply_to);
             return;
         }
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
-        self.adjust_awareness(1);
-        let accuser = by.filter(|by| Some(*by) != back.and_then(|back| back.id));
-        for to in [back, accuser.and_then(|by| self.target_of(by))].into_iter().flatten() {
+        self.raise_awareness(1);
+        let accuser = by.filter(|by| Some(*by) != reply_to.and_then(|reply_to| reply_to.id));
+        for to in [reply_to, accuser.and_then(|by| self.target_of(by))].into_iter().flatten() {
             self.send_own_record(to);
         }
     }
 
-    fn answer_stale(&mut self, back: Option<Target>) {
+    fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
-        let is_due = self.own.stale_answered.is_none_or(|last| self.now >= last + self.period());
-        if let Some(to) = back.filter(|_| is_due) {
-            self.own.stale_answered = Some(self.now);
+        let is_due = self.own.stale_answered_at.is_none_or(|last| self.now >= last + self.period());
+        if let Some(to) = reply_to.filter(|_| is_due) {
+            self.own.stale_answered_at = Some(self.now);
             self.send_own_record(to);
         }
     }
@@ -135,15 +140,15 @@ impl Swim {
     /// Publishes this member's record with a new epoch.
     fn publish_epoch(&mut self, epoch: Epoch) {
         self.own.record.epoch = epoch;
-        let second = self.second();
-        self.table.set(MemberIndex::OWN, State::Alive, epoch, second, &mut self.draws.order);
-        self.news.put(&self.table, MemberIndex::OWN);
+        let now_seconds = self.now_seconds();
+        self.table.set(MemberIndex::OWN, State::Alive, epoch, now_seconds, &mut self.rngs.order);
+        self.broadcasts.put(&self.table, MemberIndex::OWN);
     }
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
     pub(super) fn apply_own_id_claim(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
         let own = self.own.record.epoch;
-        if epoch < own || (epoch == own && self.own.said(boot, address)) {
+        if epoch < own || (epoch == own && self.own.is_own_claim(boot, address)) {
             return;
         }
         if !epoch.is_plausible(true, Some(own), self.wall) {
@@ -169,7 +174,7 @@ impl Swim {
         let silent_until = self.now;
         self.own.duplicate = Some(DuplicateProcess {
             boot,
-            began: RelativeStart::of(epoch, own),
+            started: RelativeStart::of(epoch, own),
             refutation_epoch,
             refutation_count: 0,
             silent_until,
@@ -178,18 +183,20 @@ impl Swim {
 
     /// Handles proof that another process has this member's certificate. The policy decides which one stays.
     pub(super) fn handle_id_conflict(&mut self, epoch: Epoch, boot: u32) {
-        self.note_conflict(self.config.id);
+        self.report_id_conflict(self.config.id);
         let own = self.own.record;
         let known = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
-        let began = known.map_or_else(|| RelativeStart::of(epoch, own.epoch), |duplicate| duplicate.began);
-        let gives_way = match self.config.id_conflict {
+        let started =
+            known.map_or_else(|| RelativeStart::of(epoch, own.epoch), |duplicate| duplicate.started);
+        let is_fenced = match self.config.id_conflict {
             IdConflictPolicy::KeepNewest => {
-                began == RelativeStart::Later || (began == RelativeStart::InTheSameSecond && boot > own.boot)
+                started == RelativeStart::Later
+                    || (started == RelativeStart::InTheSameSecond && boot > own.boot)
             }
-            IdConflictPolicy::KeepOldest => began == RelativeStart::Earlier,
+            IdConflictPolicy::KeepOldest => started == RelativeStart::Earlier,
             IdConflictPolicy::Report => false,
         };
-        if gives_way {
+        if is_fenced {
             self.lifecycle = Lifecycle::Fenced;
             self.emit(Event::Fenced);
         }
@@ -217,10 +224,14 @@ impl Swim {
             duplicate.refutation_epoch = refutation_epoch;
         }
         if is_certain {
-            self.note_conflict(self.config.id);
+            self.report_id_conflict(self.config.id);
         }
         if let Some(address) = address.filter(|address| *address != self.config.address) {
-            self.ask(Target { id, address }, Purpose::DuplicateProcess { epoch, boot }, Question::Ping);
+            self.send_request(
+                Target { id, address },
+                Purpose::DuplicateProcess { epoch, boot },
+                Question::Ping,
+            );
         }
     }
 
@@ -229,28 +240,28 @@ impl Swim {
     /// If the clock was so far ahead at the start that no member accepts this member's epoch, the member starts
     /// again with an epoch of the present: no peer can have stored the old one. If the epochs of other members
     /// are as far ahead, the local clock is wrong now, and the epoch stays.
-    pub(super) fn note_wall(&mut self, wall: WallSeconds) {
+    pub(super) fn set_wall_clock(&mut self, wall: WallSeconds) {
         self.wall = wall;
         let is_ahead = |epoch: Epoch| !epoch.is_plausible(false, None, wall);
         if is_ahead(self.own.record.epoch)
-            && !self.members().skip(1).take(WITNESSES).any(|other| is_ahead(other.record.epoch))
+            && !self.members().skip(1).take(CLOCK_WITNESSES_MAX).any(|other| is_ahead(other.record.epoch))
         {
             self.publish_epoch(Epoch::at_start(wall, None));
         }
     }
 
     /// Reports that two processes have this ID, at most once per period.
-    pub(super) fn note_conflict(&mut self, id: NodeId) {
+    pub(super) fn report_id_conflict(&mut self, id: NodeId) {
         self.stats.id_conflicts += 1;
-        if self.own.conflict_reported.is_none_or(|last| self.now >= last + self.period()) {
-            self.own.conflict_reported = Some(self.now);
+        if self.own.conflict_reported_at.is_none_or(|last| self.now >= last + self.period()) {
+            self.own.conflict_reported_at = Some(self.now);
             self.emit(Event::IdConflict(id));
         }
     }
 
     /// Replaces this member's metadata. Metadata that is too long is ignored, because the caller has checked
     /// the length.
-    pub(super) fn describe(&mut self, metadata: Vec<u8>) {
+    pub(super) fn set_metadata(&mut self, metadata: Vec<u8>) {
         if metadata.len() > METADATA_MAX || self.lifecycle == Lifecycle::Leaving {
             return;
         }
@@ -274,8 +285,8 @@ impl Swim {
     fn publish_record(&mut self) {
         self.own.record.epoch = self.own.record.epoch.next();
         let record = self.own.record;
-        let second = self.second();
-        self.table.renew(MemberIndex::OWN, &record, State::Alive, second, &mut self.draws.order);
-        self.news.put(&self.table, MemberIndex::OWN);
+        let now_seconds = self.now_seconds();
+        self.table.replace_record(MemberIndex::OWN, &record, State::Alive, now_seconds, &mut self.rngs.order);
+        self.broadcasts.put(&self.table, MemberIndex::OWN);
     }
 }

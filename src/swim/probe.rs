@@ -25,7 +25,7 @@ use core::time::Duration;
 use super::member::State;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
-use super::state::{Cause, HEARD_MAX, Probe, Probing, Purpose, RoundTrip};
+use super::state::{Cause, Probe, Probing, Purpose, RECENT_SENDERS_MAX, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u64, to_usize};
@@ -36,7 +36,7 @@ const AWARENESS_MAX: u32 = 7;
 /// Minimum wait for an ack, however short recent round trips were.
 const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// Maximum number of targets that are skipped because they sent something recently.
-const SPARED_MAX: usize = 4;
+const SKIPPED_TARGETS_MAX: usize = 4;
 
 impl Probing {
     pub(super) fn start(first: Instant) -> Probing {
@@ -46,14 +46,14 @@ impl Probing {
             sequence: 0,
             awareness: 0,
             round_trip: None,
-            heard: [None; HEARD_MAX],
-            heard_next: 0,
+            recent_senders: [None; RECENT_SENDERS_MAX],
+            next_sender_slot: 0,
         }
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        let others = self.current.as_ref().and_then(|probe| probe.ask_others_at);
-        others.map_or(self.next, |at| at.min(self.next))
+        let indirect_at = self.current.as_ref().and_then(|probe| probe.indirect_probe_at);
+        indirect_at.map_or(self.next, |at| at.min(self.next))
     }
 
     pub(super) fn awareness(&self) -> u32 {
@@ -61,45 +61,45 @@ impl Probing {
     }
 
     /// Returns the sequence number for the next ping.
-    pub(super) fn number(&mut self) -> u32 {
+    pub(super) fn next_sequence(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
 
     /// Notes that a member sent a datagram that matches its state in the table.
-    pub(super) fn heard(&mut self, id: NodeId, now: Instant) {
-        self.heard[self.heard_next] = Some((id, now));
-        self.heard_next = (self.heard_next + 1) % HEARD_MAX;
+    pub(super) fn record_sender(&mut self, id: NodeId, now: Instant) {
+        self.recent_senders[self.next_sender_slot] = Some((id, now));
+        self.next_sender_slot = (self.next_sender_slot + 1) % RECENT_SENDERS_MAX;
     }
 
-    fn was_heard(&self, id: NodeId, since: Instant) -> bool {
-        let (newest, oldest) = self.heard.split_at(self.heard_next);
+    fn has_sent_since(&self, id: NodeId, since: Instant) -> bool {
+        let (newest, oldest) = self.recent_senders.split_at(self.next_sender_slot);
         let newest_first = newest.iter().rev().chain(oldest.iter().rev()).flatten();
         newest_first.take_while(|(_, at)| *at >= since).any(|(heard, _)| *heard == id)
     }
 
     fn timeout(&self, ceiling: Duration) -> Duration {
-        let estimate = self.round_trip.map_or(ceiling, |trip| {
-            Duration::from_nanos(trip.smoothed.saturating_add(trip.variation.saturating_mul(4)))
+        let estimate = self.round_trip.map_or(ceiling, |rtt| {
+            Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4)))
         });
         estimate.clamp(TIMEOUT_MIN.min(ceiling), ceiling).saturating_mul(self.awareness + 1)
     }
 
-    fn note_round_trip(&mut self, sample: Duration) {
+    fn record_round_trip(&mut self, sample: Duration) {
         let sample = saturating_u64(sample.as_nanos());
-        let trip = self.round_trip.get_or_insert(RoundTrip { smoothed: sample, variation: sample / 2 });
-        let difference = trip.smoothed.abs_diff(sample);
-        trip.variation = trip.variation - trip.variation / 4 + difference / 4;
-        trip.smoothed = trip.smoothed - trip.smoothed / 8 + sample / 8;
+        let rtt = self.round_trip.get_or_insert(RoundTrip { smoothed: sample, variation: sample / 2 });
+        let difference = rtt.smoothed.abs_diff(sample);
+        rtt.variation = rtt.variation - rtt.variation / 4 + difference / 4;
+        rtt.smoothed = rtt.smoothed - rtt.smoothed / 8 + sample / 8;
     }
 }
 
 impl Swim {
     pub(super) fn probe_if_due(&mut self) {
         let now = self.now;
-        let asks = self.probing.current.as_ref().and_then(|probe| probe.ask_others_at);
-        if asks.is_some_and(|at| at <= now) {
-            self.ask_others();
+        let indirect_at = self.probing.current.as_ref().and_then(|probe| probe.indirect_probe_at);
+        if indirect_at.is_some_and(|at| at <= now) {
+            self.probe_indirectly();
         }
         if self.probing.next <= now {
             self.begin_period();
@@ -110,22 +110,22 @@ impl Swim {
     fn begin_period(&mut self) {
         let now = self.now;
         self.conclude_probe();
-        let whole = self.period().saturating_mul(self.probing.awareness + 1);
-        self.probing.next = self.probing.next + whole;
+        let scaled_period = self.period().saturating_mul(self.probing.awareness + 1);
+        self.probing.next = self.probing.next + scaled_period;
         if self.probing.next <= now {
-            self.probing.next = now + whole;
+            self.probing.next = now + scaled_period;
         }
         self.rate_limit.begin_period();
-        self.doubt_accused();
+        self.suspect_unrefuted();
         self.sync_if_due();
-        self.forget_calls();
-        self.fetch_descriptions();
+        self.expire_calls();
+        self.fetch_metadata();
         self.begin_probe();
     }
 
     fn begin_probe(&mut self) {
         let Some((id, epoch, to)) = self.choose_target() else { return };
-        let sequence = self.probing.number();
+        let sequence = self.probing.next_sequence();
         let deadline = self.probing.next;
         let timeout = self.probing.timeout(self.config.timing.probe_timeout);
         self.probing.current = Some(Probe {
@@ -133,8 +133,8 @@ impl Swim {
             id,
             epoch,
             sequence,
-            began: self.now,
-            ask_others_at: Some(self.now + timeout),
+            started_at: self.now,
+            indirect_probe_at: Some(self.now + timeout),
             deadline,
             helpers: Vec::new(),
             nacks: 0,
@@ -144,16 +144,16 @@ impl Swim {
     }
 
     fn choose_target(&mut self) -> Option<(NodeId, Epoch, Target)> {
-        let recently = self.now - self.period() / 2;
+        let recent_since = self.now - self.period() / 2;
         let mut chosen = None;
-        for _ in 0..=SPARED_MAX {
-            let place = self.table.next_to_probe(&mut self.draws.probe)?;
-            let entry = self.table.entry(place);
+        for _ in 0..=SKIPPED_TARGETS_MAX {
+            let index = self.table.next_to_probe(&mut self.rngs.probe)?;
+            let entry = self.table.entry(index);
             let id = entry.id();
             let epoch = entry.epoch;
             let state = entry.state;
-            chosen = Some((id, epoch, self.target_at(place)));
-            if state != State::Alive || !self.probing.was_heard(id, recently) {
+            chosen = Some((id, epoch, self.target_at(index)));
+            if state != State::Alive || !self.probing.has_sent_since(id, recent_since) {
                 break;
             }
             self.stats.probes_spared += 1;
@@ -162,20 +162,20 @@ impl Swim {
     }
 
     /// Asks helpers to ping the target, and tries a stream, because some network paths lose only datagrams.
-    fn ask_others(&mut self) {
+    fn probe_indirectly(&mut self) {
         let Some(probe) = &mut self.probing.current else { return };
-        probe.ask_others_at = None;
+        probe.indirect_probe_at = None;
         let id = probe.id;
         let to = probe.to;
         let sequence = probe.sequence;
         let deadline = probe.deadline;
-        let left = deadline.saturating_since(self.now);
-        let trip = self.probing.round_trip.map_or(0, |trip| trip.smoothed / 2);
-        let nack_after = (left * 4 / 5).saturating_sub(Duration::from_nanos(trip));
+        let remaining = deadline.saturating_since(self.now);
+        let rtt = self.probing.round_trip.map_or(0, |rtt| rtt.smoothed / 2);
+        let nack_after = (remaining * 4 / 5).saturating_sub(Duration::from_nanos(rtt));
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
         let helpers = self.random_helpers(self.config.timing.helpers, id);
-        let targets: Vec<Target> = helpers.into_iter().map(|place| self.target_at(place)).collect();
+        let targets: Vec<Target> = helpers.into_iter().map(|index| self.target_at(index)).collect();
         if let Some(probe) = &mut self.probing.current {
             probe.helpers = targets.iter().filter_map(|target| target.id).collect();
         }
@@ -183,45 +183,45 @@ impl Swim {
             self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
         }
         if self.config.caution.stream_ping {
-            self.ask(to, Purpose::Ping { sequence }, Question::Ping);
+            self.send_request(to, Purpose::Ping { sequence }, Question::Ping);
         }
     }
 
     /// Processes an ack. Returns whether it belongs to this member's current probe.
     ///
     /// It can also belong to a ping for another member, or to the announcement that this member leaves.
-    pub(super) fn acknowledged(&mut self, source: NodeId, sequence: u32) -> bool {
-        let is_ours = |probe: &Probe| probe.sequence == sequence && probe.id == source;
-        if let Some(probe) = self.probing.current.take_if(|probe| is_ours(probe)) {
-            self.probing.note_round_trip(self.now.saturating_since(probe.began));
-            self.adjust_awareness_down();
+    pub(super) fn handle_ack(&mut self, source: NodeId, sequence: u32) -> bool {
+        let is_match = |probe: &Probe| probe.sequence == sequence && probe.id == source;
+        if let Some(probe) = self.probing.current.take_if(|probe| is_match(probe)) {
+            self.probing.record_round_trip(self.now.saturating_since(probe.started_at));
+            self.lower_awareness();
             return true;
         }
-        if !self.relay_acknowledged(source, sequence) {
-            self.leave_acknowledged(sequence);
+        if !self.handle_relay_ack(source, sequence) {
+            self.handle_leave_ack(sequence);
         }
         false
     }
 
     /// Processes a forwarded ack: the target answered a helper.
-    pub(super) fn answered_through(&mut self, helper: NodeId, target: NodeId, sequence: u32) {
-        let is_ours = |probe: &Probe| {
+    pub(super) fn handle_forwarded_ack(&mut self, helper: NodeId, target: NodeId, sequence: u32) {
+        let is_match = |probe: &Probe| {
             probe.sequence == sequence && probe.id == target && probe.helpers.contains(&helper)
         };
-        if self.probing.current.take_if(|probe| is_ours(probe)).is_some() {
+        if self.probing.current.take_if(|probe| is_match(probe)).is_some() {
             self.stats.probes_saved += 1;
             self.emit(Event::LinkDegraded(target));
-            self.adjust_awareness_down();
+            self.lower_awareness();
         }
     }
 
     /// Processes an answer of the target on a stream.
-    pub(super) fn ponged(&mut self, from: NodeId, sequence: u32) {
-        let is_ours = |probe: &Probe| probe.sequence == sequence && probe.id == from;
-        if self.probing.current.take_if(|probe| is_ours(probe)).is_some() {
+    pub(super) fn handle_pong(&mut self, from: NodeId, sequence: u32) {
+        let is_match = |probe: &Probe| probe.sequence == sequence && probe.id == from;
+        if self.probing.current.take_if(|probe| is_match(probe)).is_some() {
             self.stats.probes_saved += 1;
-            self.adjust_awareness_down();
-            self.roll_call.note_stream_answer();
+            self.lower_awareness();
+            self.roll_call.record_stream_answer();
         }
     }
 
@@ -230,28 +230,30 @@ impl Swim {
         if let Some(probe) = &mut self.probing.current
             && probe.sequence == sequence
             && probe.id == target
-            && let Some(position) = probe.helpers.iter().position(|asked| *asked == helper)
+            && let Some(position) = probe.helpers.iter().position(|id| *id == helper)
         {
             // Helpers that have sent a nack are moved to the front. So each counts once, and a later ack
             // through it is still accepted.
-            let said = to_usize(probe.nacks);
-            if position >= said {
-                probe.helpers.swap(position, said);
+            let nacked = to_usize(probe.nacks);
+            if position >= nacked {
+                probe.helpers.swap(position, nacked);
                 probe.nacks += 1;
             }
         }
     }
 
     /// Handles an answer by another member at the target's address: the target has moved or is gone.
-    pub(super) fn met_another_member(&mut self, who: Target, sequence: u32) {
-        let is_there = |probe: &Probe| {
-            probe.sequence == sequence && who.address == probe.to.address && who.id != Some(probe.id)
+    pub(super) fn handle_wrong_node(&mut self, responder: Target, sequence: u32) {
+        let is_match = |probe: &Probe| {
+            probe.sequence == sequence
+                && responder.address == probe.to.address
+                && responder.id != Some(probe.id)
         };
-        let Some(probe) = self.probing.current.take_if(|probe| is_there(probe)) else { return };
-        if let Some(place) = self.table.find(probe.id)
-            && self.held(place) == (State::Alive, probe.epoch)
+        let Some(probe) = self.probing.current.take_if(|probe| is_match(probe)) else { return };
+        if let Some(index) = self.table.find(probe.id)
+            && self.state_and_epoch(index) == (State::Alive, probe.epoch)
         {
-            self.suspect(place, probe.epoch, self.config.id, Cause::PossiblyGone);
+            self.suspect(index, probe.epoch, self.config.id, Cause::PossiblyGone);
         }
     }
 
@@ -259,17 +261,17 @@ impl Swim {
     fn conclude_probe(&mut self) {
         let Some(probe) = self.probing.current.take() else { return };
         self.stats.probes_failed += 1;
-        let asked = u32::try_from(probe.helpers.len()).unwrap_or(0);
-        let blame = if asked == 0 { 1 } else { asked.saturating_sub(probe.nacks) };
-        self.adjust_awareness(blame);
-        if probe.nacks < asked {
+        let helper_count = u32::try_from(probe.helpers.len()).unwrap_or(0);
+        let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nacks) };
+        self.raise_awareness(penalty);
+        if probe.nacks < helper_count {
             self.begin_roll_call();
         }
         self.apply_suspect(probe.id, probe.epoch, self.config.id, None);
     }
 
     /// Discards the current probe after a pause of this process, because an ack may have been missed.
-    pub(super) fn void_probe(&mut self) {
+    pub(super) fn discard_probe(&mut self) {
         if self.probing.current.take().is_some() {
             self.stats.probes_voided += 1;
         }
@@ -277,13 +279,13 @@ impl Swim {
     }
 
     /// Raises the health score, because this member seems to be slow.
-    pub(super) fn adjust_awareness(&mut self, by: u32) {
+    pub(super) fn raise_awareness(&mut self, by: u32) {
         if self.config.caution.awareness {
             self.set_awareness((self.probing.awareness + by).min(AWARENESS_MAX));
         }
     }
 
-    fn adjust_awareness_down(&mut self) {
+    fn lower_awareness(&mut self) {
         self.set_awareness(self.probing.awareness.saturating_sub(1));
     }
 

@@ -9,19 +9,19 @@ use core::net::SocketAddr;
 use super::member::State;
 use super::message::{Body, Datagram, Header, Kind, Malformed, Update, VERSION};
 use super::send::FirstItem;
-use super::state::{CLASSES, Effect, RateLimit};
+use super::state::{Effect, PEER_CLASSES, RateLimit};
 use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
 
 /// Maximum size of a received datagram in bytes.
-const RECEIVED_MAX: usize = 65_000;
+const DATAGRAM_BYTES_MAX: usize = 65_000;
 /// Maximum number of datagrams and requests per period from all peers of one class.
-const PER_PERIOD_MAX: u16 = 4_000;
+const COST_PER_PERIOD_MAX: u16 = 4_000;
 
 impl Default for RateLimit {
     fn default() -> RateLimit {
-        RateLimit { spent: [0; CLASSES], mismatch_reported: None }
+        RateLimit { spent: [0; PEER_CLASSES], mismatch_reported_at: None }
     }
 }
 
@@ -31,10 +31,10 @@ impl RateLimit {
     }
 
     /// Counts `cost` datagrams for `peer`. Returns whether they are within the limit.
-    pub(super) fn admits(&mut self, peer: NodeId, cost: u16) -> bool {
-        let class = to_usize(peer.value() & 0xffff) % CLASSES;
+    pub(super) fn try_spend(&mut self, peer: NodeId, cost: u16) -> bool {
+        let class = to_usize(peer.value() & 0xffff) % PEER_CLASSES;
         self.spent[class] = self.spent[class].saturating_add(cost);
-        self.spent[class] <= PER_PERIOD_MAX
+        self.spent[class] <= COST_PER_PERIOD_MAX
     }
 }
 
@@ -42,23 +42,23 @@ impl Swim {
     /// Processes a datagram, and keeps its buffer for reuse.
     pub(super) fn receive(&mut self, from: NodeId, via: SocketAddr, bytes: Vec<u8>) -> Effect {
         let mut effect = Effect::Any;
-        if !self.rate_limit.admits(from, 1) {
+        if !self.rate_limit.try_spend(from, 1) {
             self.stats.flooding += 1;
-        } else if bytes.len() > RECEIVED_MAX {
-            self.refuse(from, via, Malformed::TooLong);
+        } else if bytes.len() > DATAGRAM_BYTES_MAX {
+            self.reject_malformed(from, via, Malformed::TooLong);
         } else {
             match Datagram::read(&bytes) {
                 Ok(datagram) => effect = self.accept(from, via, &datagram),
-                Err(malformed) => self.refuse(from, via, malformed),
+                Err(malformed) => self.reject_malformed(from, via, malformed),
             }
         }
         self.sender.reuse(bytes);
         effect
     }
 
-    fn refuse(&mut self, from: NodeId, via: SocketAddr, malformed: Malformed) {
+    fn reject_malformed(&mut self, from: NodeId, via: SocketAddr, malformed: Malformed) {
         *self.stats.malformed.entry(malformed).or_default() += 1;
-        if malformed != Malformed::Version || !self.note_version(from) {
+        if malformed != Malformed::Version || !self.report_version_mismatch(from) {
             return;
         }
         let versions = Body::Versions { min: VERSION.0, max: VERSION.0 };
@@ -67,11 +67,11 @@ impl Swim {
     }
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
-    fn note_version(&mut self, of: NodeId) -> bool {
-        let is_due = self.rate_limit.mismatch_reported.is_none_or(|last| self.now >= last + self.period());
+    fn report_version_mismatch(&mut self, peer: NodeId) -> bool {
+        let is_due = self.rate_limit.mismatch_reported_at.is_none_or(|last| self.now >= last + self.period());
         if is_due {
-            self.rate_limit.mismatch_reported = Some(self.now);
-            self.emit(Event::VersionMismatch(of));
+            self.rate_limit.mismatch_reported_at = Some(self.now);
+            self.emit(Event::VersionMismatch(peer));
         }
         is_due
     }
@@ -103,36 +103,37 @@ impl Swim {
             return Effect::Any;
         }
         self.stats.received[header.kind.number()] += 1;
-        self.note_suspect_answer(from);
-        self.roll_call.note_answer(from);
+        self.on_datagram_from(from);
+        self.roll_call.record_answer(from);
         for update in datagram.updates() {
-            self.hear(&update, from, Some(to));
+            self.apply_update(&update, from, Some(to));
         }
-        self.note_source(header);
-        let is_plain = datagram.is_bare() && header.membership_hash == self.table.hash() && self.is_quiet();
+        self.observe_sender(header);
+        let changes_nothing =
+            datagram.has_no_updates() && header.membership_hash == self.table.hash() && self.is_quiet();
         let answers_probe = self.answer_datagram(header, datagram.body, to);
         self.compare_hash(header, to);
-        if is_plain && (answers_probe || header.kind == Kind::Ping) {
-            Effect::ProbeAlone
+        if changes_nothing && (answers_probe || header.kind == Kind::Ping) {
+            Effect::ProbeOnly
         } else {
             Effect::Any
         }
     }
 
     /// Applies one update from a member.
-    fn hear(&mut self, update: &Update<'_>, from: NodeId, back: Option<Target>) {
+    fn apply_update(&mut self, update: &Update<'_>, from: NodeId, reply_to: Option<Target>) {
         match *update {
             Update::Alive { record, metadata } => {
                 self.apply_alive(&record, metadata, from == record.id, true)
             }
-            Update::Suspect { id, epoch, by } => self.apply_suspect(id, epoch, by, back),
-            Update::Dead { id, epoch } => self.apply_dead(id, epoch, back),
-            Update::Left { id, epoch } => self.apply_left(id, epoch, from, back),
+            Update::Suspect { id, epoch, by } => self.apply_suspect(id, epoch, by, reply_to),
+            Update::Dead { id, epoch } => self.apply_dead(id, epoch, reply_to),
+            Update::Left { id, epoch } => self.apply_left(id, epoch, from, reply_to),
         }
     }
 
     /// Processes the header of a datagram, which shows that its sender is alive.
-    fn note_source(&mut self, header: &Header) {
+    fn observe_sender(&mut self, header: &Header) {
         if !header.source_epoch.is_plausible(false, None, self.wall) {
             self.stats.implausible += 1;
             return;
@@ -140,17 +141,17 @@ impl Swim {
         // Equal hashes mean equal tables, including the sender's own entry. So in a quiet cluster the table is
         // not accessed. With thousands of members, that access would be most of the cost of a datagram.
         if header.membership_hash == self.table.hash() && self.suspicions.len() == 0 {
-            self.probing.heard(header.source, self.now);
+            self.probing.record_sender(header.source, self.now);
             return;
         }
         let found = self.table.find(header.source).map(|place| self.table.entry(place));
         match found {
             Some(entry) if entry.epoch == header.source_epoch && entry.state == State::Alive => {
-                self.probing.heard(header.source, self.now);
+                self.probing.record_sender(header.source, self.now);
             }
             Some(entry) if entry.epoch >= header.source_epoch => {}
             // The sender's record with this epoch has not arrived yet.
-            Some(_) | None => self.syncing.note_unknown_member(),
+            Some(_) | None => self.syncing.record_unknown_member(),
         }
     }
 
@@ -159,18 +160,18 @@ impl Swim {
         let sequence = header.sequence;
         match (header.kind, body) {
             (Kind::Ping, _) => self.send(to, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
-            (Kind::Ack, _) => return self.acknowledged(header.source, sequence),
+            (Kind::Ack, _) => return self.handle_ack(header.source, sequence),
             (Kind::PingReq, Body::PingReq { target, nack_after_ms }) => {
                 self.relay(to, sequence, target, nack_after_ms);
             }
             (Kind::ForwardedAck, Body::About { target }) => {
-                self.answered_through(header.source, target, sequence);
+                self.handle_forwarded_ack(header.source, target, sequence);
             }
             (Kind::Nack, Body::About { target }) => self.handle_nack(header.source, target, sequence),
             (Kind::HealPing, _) => self.send(to, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord),
-            (Kind::HealAck, _) => self.healed(header, to),
-            (Kind::WrongNode, _) => self.met_another_member(to, sequence),
-            (Kind::VersionMismatch, _) => _ = self.note_version(header.source),
+            (Kind::HealAck, _) => self.handle_heal_ack(header, to),
+            (Kind::WrongNode, _) => self.handle_wrong_node(to, sequence),
+            (Kind::VersionMismatch, _) => _ = self.report_version_mismatch(header.source),
             (Kind::Gossip | Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}
         }
         false

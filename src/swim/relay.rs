@@ -19,14 +19,14 @@ const RELAYS_MAX: usize = 256;
 /// Time after the nack in which an ack is still forwarded.
 const LINGER: Duration = Duration::from_secs(1);
 /// Maximum number of pings in progress for one requester.
-const OF_ONE_MAX: usize = 8;
+const RELAYS_PER_REQUESTER_MAX: usize = 8;
 /// Maximum time before the nack that a requester can ask for, in periods: the length of the slowest member's
 /// probe.
 const NACK_AFTER_PERIODS_MAX: u32 = 8;
 
 impl Relays {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.all.iter().map(|relay| relay.nack_at.unwrap_or(relay.ends)).min()
+        self.all.iter().map(|relay| relay.nack_at.unwrap_or(relay.expires_at)).min()
     }
 
     pub(super) fn clear(&mut self) {
@@ -40,31 +40,41 @@ impl Relays {
 
 impl Swim {
     /// Handles a request to ping `target` for another member.
-    pub(super) fn relay(&mut self, asker: Target, asker_sequence: u32, target: NodeId, nack_after_ms: u16) {
+    pub(super) fn relay(
+        &mut self,
+        requester: Target,
+        requester_sequence: u32,
+        target: NodeId,
+        nack_after_ms: u16,
+    ) {
         // The address comes from the local table: no member may make this one send to arbitrary addresses.
         let at = self.target_of(target).filter(|_| target != self.config.id);
-        let of_asker = self.relays.all.iter().filter(|relay| relay.asker.id == asker.id).count();
-        let (Some(at), true) = (at, of_asker < OF_ONE_MAX && self.relays.all.len() < RELAYS_MAX) else {
+        let requester_relays =
+            self.relays.all.iter().filter(|relay| relay.requester.id == requester.id).count();
+        let (Some(at), true) =
+            (at, requester_relays < RELAYS_PER_REQUESTER_MAX && self.relays.all.len() < RELAYS_MAX)
+        else {
             self.stats.relays_refused += 1;
-            self.send(asker, Kind::Nack, Body::About { target }, asker_sequence, FirstItem::Nothing);
+            self.send(requester, Kind::Nack, Body::About { target }, requester_sequence, FirstItem::Nothing);
             return;
         };
-        let sequence = self.probing.number();
+        let sequence = self.probing.next_sequence();
         let wait = Duration::from_millis(u64::from(nack_after_ms.max(1)));
         let nack_at = self.now + wait.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
-        let ends = nack_at + LINGER;
-        let relay = Relay { sequence, asker, asker_sequence, target, nack_at: Some(nack_at), ends };
+        let expires_at = nack_at + LINGER;
+        let relay =
+            Relay { sequence, requester, requester_sequence, target, nack_at: Some(nack_at), expires_at };
         self.relays.all.push_back(relay);
         self.send(at, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
 
     /// Forwards an ack to the requester. Returns whether it belonged to a ping for another member.
-    pub(super) fn relay_acknowledged(&mut self, source: NodeId, sequence: u32) -> bool {
-        let is_it = |relay: &Relay| relay.sequence == sequence && relay.target == source;
-        let Some(position) = self.relays.all.iter().position(is_it) else { return false };
+    pub(super) fn handle_relay_ack(&mut self, source: NodeId, sequence: u32) -> bool {
+        let is_match = |relay: &Relay| relay.sequence == sequence && relay.target == source;
+        let Some(position) = self.relays.all.iter().position(is_match) else { return false };
         let relay = self.relays.all.remove(position).expect("it was just found");
         let body = Body::About { target: relay.target };
-        self.send(relay.asker, Kind::ForwardedAck, body, relay.asker_sequence, FirstItem::Nothing);
+        self.send(relay.requester, Kind::ForwardedAck, body, relay.requester_sequence, FirstItem::Nothing);
         true
     }
 
@@ -72,12 +82,12 @@ impl Swim {
         for position in 0..self.relays.all.len() {
             let relay = &mut self.relays.all[position];
             if relay.nack_at.take_if(|at| *at <= self.now).is_some() {
-                let to = relay.asker;
-                let sequence = relay.asker_sequence;
+                let to = relay.requester;
+                let sequence = relay.requester_sequence;
                 let body = Body::About { target: relay.target };
                 self.send(to, Kind::Nack, body, sequence, FirstItem::Nothing);
             }
         }
-        self.relays.all.retain(|relay| relay.ends > self.now);
+        self.relays.all.retain(|relay| relay.expires_at > self.now);
     }
 }

@@ -36,9 +36,9 @@ const BATCH_MAX: usize = 64;
 const SCAN_MAX: usize = 4096;
 /// Number of answers that end a pass, if at least half of the called members have answered. Each crashed member is
 /// then called by about this many survivors.
-const ANSWERS_ENOUGH: usize = 16;
+const ANSWERS_NEEDED: usize = 16;
 /// Number of pings that a member must miss to become a suspect.
-const PINGS: u32 = 4;
+const PINGS_MAX: u32 = 4;
 /// Number of rounds in which the last ping can be answered.
 const LAST_WAIT_ROUNDS: u32 = 2;
 
@@ -48,8 +48,8 @@ impl RollCall {
     }
 
     /// Notes that a datagram of a member arrived.
-    pub(super) fn note_answer(&mut self, id: NodeId) {
-        self.is_deaf = false;
+    pub(super) fn record_answer(&mut self, id: NodeId) {
+        self.are_datagrams_blocked = false;
         let Some(silence) = self.silent.remove(&id) else { return };
         self.order.remove(&(silence.due, id));
         if let Some(pass) = &mut self.pass {
@@ -58,8 +58,8 @@ impl RollCall {
     }
 
     /// Notes that a probe succeeded only over a stream.
-    pub(super) fn note_stream_answer(&mut self) {
-        self.is_deaf = true;
+    pub(super) fn record_stream_answer(&mut self) {
+        self.are_datagrams_blocked = true;
     }
 
     /// Postpones the next round after a pause of this process, so that waiting answers are read first.
@@ -87,16 +87,17 @@ impl Swim {
         if !is_needed || self.roll_call.pass.is_some() {
             return;
         }
-        let places = self.table.places();
-        let mut draw = || to_usize(self.draws.roll_call.below(to_u64(places)));
-        let position = draw();
-        let mut stride = draw();
-        while greatest_common_divisor(stride, places) != 1 {
+        let index_bound = self.table.index_bound();
+        let mut random_index = || to_usize(self.rngs.roll_call.below(to_u64(index_bound)));
+        let position = random_index();
+        let mut stride = random_index();
+        while greatest_common_divisor(stride, index_bound) != 1 {
             stride += 1;
         }
-        self.roll_call.pass = Some(Pass { position, stride, places, left: places, called: 0, answered: 0 });
+        self.roll_call.pass =
+            Some(Pass { position, stride, index_bound, remaining: index_bound, called: 0, answered: 0 });
         self.roll_call.next.get_or_insert(self.now);
-        let timeout = self.config.timing.suspicion_longest(self.table.size());
+        let timeout = self.config.timing.max_suspicion_timeout(self.table.size());
         self.roll_call.timeout = self.roll_call.timeout.max(timeout);
     }
 
@@ -115,63 +116,70 @@ impl Swim {
         for (_, id) in due {
             self.roll_call.silent.remove(&id);
         }
-        self.call_batch();
+        self.ping_batch();
         if self.roll_call.pass.is_none() && self.roll_call.silent.is_empty() {
-            self.roll_call = RollCall { is_deaf: self.roll_call.is_deaf, ..RollCall::default() };
+            self.roll_call = RollCall {
+                are_datagrams_blocked: self.roll_call.are_datagrams_blocked,
+                ..RollCall::default()
+            };
         }
     }
 
-    fn call_batch(&mut self) {
+    fn ping_batch(&mut self) {
         let Some(mut pass) = self.roll_call.pass.take() else { return };
-        if pass.answered >= ANSWERS_ENOUGH && pass.answered * 2 >= pass.called {
+        if pass.answered >= ANSWERS_NEEDED && pass.answered * 2 >= pass.called {
             return;
         }
         let called_max = pass.called + pass.called.clamp(BATCH_MIN, BATCH_MAX);
-        let left_min = pass.left.saturating_sub(SCAN_MAX);
-        while pass.called < called_max && pass.left > left_min {
-            pass.position = (pass.position + pass.stride) % pass.places;
-            pass.left -= 1;
-            let Some(place) = self.table.live_at(pass.position) else { continue };
-            let entry = self.table.entry(place);
+        let remaining_min = pass.remaining.saturating_sub(SCAN_MAX);
+        while pass.called < called_max && pass.remaining > remaining_min {
+            pass.position = (pass.position + pass.stride) % pass.index_bound;
+            pass.remaining -= 1;
+            let Some(index) = self.table.live_at(pass.position) else { continue };
+            let entry = self.table.entry(index);
             if !self.roll_call.silent.contains_key(&entry.id()) {
                 let round = self.roll_call.round;
-                self.call(place, Silence { epoch: entry.epoch, since: round, pings: 0, due: round });
+                self.ping_silent_member(
+                    index,
+                    Silence { epoch: entry.epoch, since: round, pings: 0, due: round },
+                );
                 pass.called += 1;
             }
         }
-        self.roll_call.pass = Some(pass).filter(|pass| pass.left > 0);
+        self.roll_call.pass = Some(pass).filter(|pass| pass.remaining > 0);
     }
 
     /// Pings a member, and schedules the next action for the case that it does not answer.
-    fn call(&mut self, place: MemberIndex, mut silence: Silence) {
+    fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
         silence.pings += 1;
         let rounds =
-            self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS - 1));
-        let pause = if silence.pings < PINGS { saturating_u32(rounds) } else { LAST_WAIT_ROUNDS };
-        silence.due = self.roll_call.round.saturating_add(pause.max(1));
-        let id = self.table.entry(place).id();
+            self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS_MAX - 1));
+        let delay_rounds = if silence.pings < PINGS_MAX { saturating_u32(rounds) } else { LAST_WAIT_ROUNDS };
+        silence.due = self.roll_call.round.saturating_add(delay_rounds.max(1));
+        let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
         self.roll_call.order.insert((silence.due, id));
-        self.send(self.target_at(place), Kind::HealPing, Body::Empty, 0, FirstItem::Nothing);
+        self.send(self.target_at(index), Kind::HealPing, Body::Empty, 0, FirstItem::Nothing);
     }
 
     /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.
     fn follow_up(&mut self, id: NodeId) -> bool {
         let silence = self.roll_call.silent[&id];
         let is_unchanged = |(state, epoch): (State, Epoch)| state.is_live() && epoch == silence.epoch;
-        let Some(place) = self.table.find(id).filter(|place| is_unchanged(self.held(*place))) else {
+        let Some(index) = self.table.find(id).filter(|index| is_unchanged(self.state_and_epoch(*index)))
+        else {
             return false;
         };
-        if silence.pings < PINGS {
-            self.call(place, silence);
+        if silence.pings < PINGS_MAX {
+            self.ping_silent_member(index, silence);
             return true;
         }
-        if self.roll_call.is_deaf {
+        if self.roll_call.are_datagrams_blocked {
             return false;
         }
         self.apply_suspect(id, silence.epoch, self.config.id, None);
         let silent_for = self.period() * (self.roll_call.round - silence.since);
-        self.suspicions.limit(place, self.now + self.roll_call.timeout.saturating_sub(silent_for));
+        self.suspicions.cap_timeout(index, self.now + self.roll_call.timeout.saturating_sub(silent_for));
         false
     }
 }

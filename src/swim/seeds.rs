@@ -19,7 +19,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::member::Compact;
+use super::member::CompactAddress;
 use super::table::Table;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
@@ -31,7 +31,7 @@ const ADDRESSES_MAX: usize = 64;
 /// Maximum number of addresses of one name that are contacted at a time.
 const CONTACTS_MAX: usize = 8;
 /// Minimum time before a member that has joined resolves a name again.
-const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A seed, and what is known about its addresses.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -54,14 +54,14 @@ struct Contact {
 
 impl Contact {
     fn is_lost(&self, table: &Table) -> bool {
-        let place = self.member.and_then(|member| table.find(member));
-        place.is_none_or(|place| !table.entry(place).state.is_live())
+        let index = self.member.and_then(|member| table.find(member));
+        index.is_none_or(|index| !table.entry(index).state.is_live())
     }
 
     /// Checks that the member that answered here advertises this address.
     fn is_advertised(&self, table: &Table) -> bool {
-        let place = self.member.and_then(|member| table.find(member));
-        place.is_some_and(|place| is_same(table.address(place), self.address))
+        let index = self.member.and_then(|member| table.find(member));
+        index.is_some_and(|index| is_same_address(table.address(index), self.address))
     }
 }
 
@@ -77,7 +77,7 @@ impl Seed {
     }
 
     pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
-        self.may_change() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_AGAIN)
+        self.may_change() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_INTERVAL)
     }
 
     /// Notes that a lookup begins, and returns the name to resolve.
@@ -95,20 +95,21 @@ impl Seed {
         mut addresses: Vec<SocketAddr>,
         own: SocketAddr,
         table: &Table,
-        draws: &mut Stream,
+        rng: &mut Stream,
     ) {
-        addresses.retain(|address| !is_same(*address, own));
-        let before = self.contacts.take().unwrap_or_default();
+        addresses.retain(|address| !is_same_address(*address, own));
+        let previous = self.contacts.take().unwrap_or_default();
         let contact = |address| {
-            let known = before.iter().find(|known| known.address == address && known.is_advertised(table));
+            let known = previous.iter().find(|known| known.address == address && known.is_advertised(table));
             known.copied().unwrap_or(Contact { address, member: None })
         };
-        self.contacts = Some(sample(addresses, ADDRESSES_MAX, draws).into_iter().map(contact).collect());
+        self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(contact).collect());
     }
 
     /// Notes that `member` answered at `address`.
-    pub(super) fn note_member(&mut self, address: SocketAddr, member: NodeId) {
-        for contact in self.contacts.iter_mut().flatten().filter(|contact| is_same(contact.address, address))
+    pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
+        for contact in
+            self.contacts.iter_mut().flatten().filter(|contact| is_same_address(contact.address, address))
         {
             contact.member = Some(member);
         }
@@ -120,24 +121,24 @@ impl Seed {
     }
 
     /// Returns some of the addresses at which no live member is known.
-    pub(super) fn lost_addresses(&self, table: &Table, draws: &mut Stream) -> Vec<SocketAddr> {
+    pub(super) fn lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
         let lost = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
-        sample(lost.map(|contact| contact.address).collect(), CONTACTS_MAX, draws)
+        sample(lost.map(|contact| contact.address).collect(), CONTACTS_MAX, rng)
     }
 }
 
 /// Compares two addresses. A dual-stack socket reports an IPv4 address as an IPv4-mapped IPv6 address.
-fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
-    Compact::of(one) == Compact::of(other)
+fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
+    CompactAddress::of(one) == CompactAddress::of(other)
 }
 
 /// Returns at most `count` of the addresses, chosen at random.
 ///
 /// The first ones would not do: resolvers sort the addresses of the caller's own network to the front (RFC 6724).
-fn sample(mut addresses: Vec<SocketAddr>, count: usize, draws: &mut Stream) -> Vec<SocketAddr> {
+fn sample(mut addresses: Vec<SocketAddr>, count: usize, rng: &mut Stream) -> Vec<SocketAddr> {
     if addresses.len() > count {
         for position in 0..count {
-            let offset = to_usize(draws.below(to_u64(addresses.len() - position)));
+            let offset = to_usize(rng.below(to_u64(addresses.len() - position)));
             addresses.swap(position, position + offset);
         }
         addresses.truncate(count);

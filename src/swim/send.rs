@@ -15,15 +15,15 @@ use super::member::State;
 use super::message::{Body, Header, Kind, METADATA_INLINE_MAX, Update, Writer};
 use super::state::Sender;
 use super::table::{MemberIndex, Table};
-use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_part};
+use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_delay};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum number of buffers that are kept for reuse: slightly more than one step can need.
-const SPARE_MAX: usize = 16;
+const SPARE_BUFFERS_MAX: usize = 16;
 /// Approximate number of updates that fit into one datagram.
-const PIECES_PER_DATAGRAM: usize = 40;
+const UPDATES_PER_DATAGRAM: usize = 40;
 /// Length of the queue, in datagrams, above which updates are sent to more members at a time.
 const BACKLOG_DATAGRAMS: usize = 4;
 /// Maximum number of members that receive updates at a time.
@@ -46,9 +46,9 @@ impl Sender {
             next: None,
             last: Instant::ORIGIN,
             settled_since: Some(now),
-            crowded_since: None,
-            at_hand: None,
-            spare: Vec::new(),
+            backlogged_since: None,
+            last_buffer: None,
+            spare_buffers: Vec::new(),
             chosen: Vec::new(),
         }
     }
@@ -64,10 +64,10 @@ impl Sender {
 
     /// Keeps a buffer for reuse.
     pub(super) fn reuse(&mut self, bytes: Vec<u8>) {
-        if let Some(before) = self.at_hand.replace(bytes)
-            && self.spare.len() < SPARE_MAX
+        if let Some(before) = self.last_buffer.replace(bytes)
+            && self.spare_buffers.len() < SPARE_BUFFERS_MAX
         {
-            self.spare.push(before);
+            self.spare_buffers.push(before);
         }
     }
 }
@@ -80,30 +80,30 @@ impl Swim {
 
     /// Checks that the queue has been too long for half a period.
     pub(super) fn is_overwhelmed(&self) -> bool {
-        self.sender.crowded_since.is_some_and(|since| self.now >= since + self.period() / 2)
+        self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.period() / 2)
     }
 
     /// Returns the address of a member, if it is known.
     pub(super) fn target_of(&self, id: NodeId) -> Option<Target> {
-        let place = self.table.find(id)?;
-        (!self.table.entry(place).is_address_unknown()).then(|| self.target_at(place))
+        let index = self.table.find(id)?;
+        (!self.table.entry(index).is_address_unknown()).then(|| self.target_at(index))
     }
 
-    pub(super) fn target_at(&self, place: MemberIndex) -> Target {
-        Target { id: Some(self.table.entry(place).id()), address: self.table.address(place) }
+    pub(super) fn target_at(&self, index: MemberIndex) -> Target {
+        Target { id: Some(self.table.entry(index).id()), address: self.table.address(index) }
     }
 
     /// Sends one datagram, with as many updates as fit.
     pub(super) fn send(&mut self, to: Target, kind: Kind, body: Body, sequence: u32, first_item: FirstItem) {
         let header = self.header(to.id, kind, sequence);
-        let bytes = self.sender.at_hand.take().or_else(|| self.sender.spare.pop());
+        let bytes = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
         let bytes = bytes.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
         let mut writer = Writer::begin(bytes, self.config.datagram_max, &header, body);
         if let Some(accusation) = self.accusation_of(to.id, first_item, kind) {
             writer.push(&accusation);
         }
-        if first_item == FirstItem::OwnRecord || self.news.len() > 0 {
-            self.append_news(&mut writer, to.id, kind, first_item);
+        if first_item == FirstItem::OwnRecord || self.broadcasts.len() > 0 {
+            self.append_updates(&mut writer, to.id, kind, first_item);
         }
         let bytes = writer.finish();
         self.stats.sent += 1;
@@ -112,19 +112,19 @@ impl Swim {
     }
 
     /// Appends as many updates as fit, this member's own record first.
-    fn append_news(&mut self, writer: &mut Writer, to: Option<NodeId>, kind: Kind, first_item: FirstItem) {
+    fn append_updates(&mut self, writer: &mut Writer, to: Option<NodeId>, kind: Kind, first_item: FirstItem) {
         let mut chosen = core::mem::take(&mut self.sender.chosen);
-        if first_item == FirstItem::OwnRecord || self.news.is_queued(MemberIndex::OWN) {
+        if first_item == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
             writer.push(&self.own_update());
             chosen.push(MemberIndex::OWN);
         }
-        self.news
-            .offer(&mut chosen, |place| place != MemberIndex::OWN && writer.push(&self.update_of(place)));
+        self.broadcasts
+            .offer(&mut chosen, |index| index != MemberIndex::OWN && writer.push(&self.update_of(index)));
         let limit = self.config.timing.retransmissions(self.table.size());
-        let counts = !chosen.is_empty() && self.counts_as_passed_on(to, kind);
-        for place in chosen.drain(..) {
-            if counts {
-                self.news.passed(place, limit);
+        let is_transmission = !chosen.is_empty() && self.counts_as_transmission(to, kind);
+        for index in chosen.drain(..) {
+            if is_transmission {
+                self.broadcasts.count_transmission(index, limit);
             }
         }
         self.sender.chosen = chosen;
@@ -134,10 +134,10 @@ impl Swim {
     ///
     /// That requires a live receiver that this member chose itself. Otherwise a member that sends many pings
     /// would use up the transmissions that are meant for all members.
-    fn counts_as_passed_on(&self, to: Option<NodeId>, kind: Kind) -> bool {
+    fn counts_as_transmission(&self, to: Option<NodeId>, kind: Kind) -> bool {
         let is_chosen = matches!(kind, Kind::Ping | Kind::PingReq | Kind::Gossip);
-        let place = to.and_then(|id| self.table.find(id));
-        is_chosen && place.is_some_and(|place| self.table.entry(place).state.is_live())
+        let index = to.and_then(|id| self.table.find(id));
+        is_chosen && index.is_some_and(|index| self.table.entry(index).state.is_live())
     }
 
     fn header(&self, destination: Option<NodeId>, kind: Kind, sequence: u32) -> Header {
@@ -177,8 +177,8 @@ impl Swim {
             return None;
         }
         let entry = self.table.entry(self.table.find(id)?);
-        let is_held = matches!(entry.state, State::Suspect | State::Dead);
-        is_held.then_some(Update::Suspect { id, epoch: entry.epoch, by })
+        let is_accused = matches!(entry.state, State::Suspect | State::Dead);
+        is_accused.then_some(Update::Suspect { id, epoch: entry.epoch, by })
     }
 
     fn own_update(&self) -> Update<'_> {
@@ -191,16 +191,16 @@ impl Swim {
     }
 
     /// Returns the state of another member as an update.
-    fn update_of(&self, place: MemberIndex) -> Update<'_> {
-        let entry = self.table.entry(place);
+    fn update_of(&self, index: MemberIndex) -> Update<'_> {
+        let entry = self.table.entry(index);
         let id = entry.id();
         let epoch = entry.epoch;
         match entry.state {
             State::Alive => {
-                let record = self.table.record(place);
-                Update::Alive { record, metadata: self.descriptions.inline(&record) }
+                let record = self.table.record(index);
+                Update::Alive { record, metadata: self.metadata_cache.inline(&record) }
             }
-            State::Suspect => match self.suspicions.accuser(place) {
+            State::Suspect => match self.suspicions.accuser(index) {
                 Some((_, true)) => Update::Left { id, epoch },
                 Some((by, false)) => Update::Suspect { id, epoch, by },
                 None => Update::Suspect { id, epoch, by: self.config.id },
@@ -213,12 +213,12 @@ impl Swim {
     /// Starts the gossip timer if there is something to send. Also tracks how long the queue has been empty or
     /// too long.
     pub(super) fn arm_gossip(&mut self) {
-        let backlog = self.news.len();
-        let is_crowded = backlog > PIECES_PER_DATAGRAM * BACKLOG_DATAGRAMS;
-        if !is_crowded {
-            self.sender.crowded_since = None;
-        } else if self.sender.crowded_since.is_none() {
-            self.sender.crowded_since = Some(self.now);
+        let backlog = self.broadcasts.len();
+        let is_backlogged = backlog > UPDATES_PER_DATAGRAM * BACKLOG_DATAGRAMS;
+        if !is_backlogged {
+            self.sender.backlogged_since = None;
+        } else if self.sender.backlogged_since.is_none() {
+            self.sender.backlogged_since = Some(self.now);
             self.emit(Event::BacklogHigh(backlog));
         }
         let has_work = backlog > 0 || self.syncing.has_accusations();
@@ -233,7 +233,7 @@ impl Swim {
             let wait = if since_last < interval {
                 interval - since_last
             } else {
-                random_part(&mut self.draws.gossip, interval)
+                random_delay(&mut self.rngs.gossip, interval)
             };
             self.sender.next = Some(self.now + wait.max(Duration::from_nanos(1)));
         }
@@ -246,16 +246,16 @@ impl Swim {
         }
         self.sender.next = None;
         self.sender.last = self.now;
-        self.tell_accused();
-        let crowd = (self.news.len() / PIECES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
+        self.notify_accused();
+        let extra_fanout = (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
         let fanout = self.config.timing.gossip_fanout;
-        let fanout = (fanout + crowd).min(FANOUT_MAX.max(fanout));
+        let fanout = (fanout + extra_fanout).min(FANOUT_MAX.max(fanout));
         for turn in 0..fanout {
-            if self.news.len() == 0 {
+            if self.broadcasts.len() == 0 {
                 return;
             }
             // The same member may be drawn twice. That is rare, and costs one datagram.
-            if let Some(to) = self.random_listener(turn == 0) {
+            if let Some(to) = self.random_gossip_target(turn == 0) {
                 self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Nothing);
             }
         }
@@ -263,17 +263,17 @@ impl Swim {
 
     /// Returns a random live member. With `may_be_dead`, it can also be one that died recently and may in fact
     /// be alive.
-    fn random_listener(&mut self, may_be_dead: bool) -> Option<Target> {
-        let recently = self.tombstones.recently_dead(self.now, self.config.timing.recently_dead);
-        let recently = if may_be_dead { recently } else { 0 };
-        let total = self.table.live().len() + recently;
+    fn random_gossip_target(&mut self, may_be_dead: bool) -> Option<Target> {
+        let recently_dead = self.tombstones.recently_dead(self.now, self.config.timing.recently_dead);
+        let recently_dead = if may_be_dead { recently_dead } else { 0 };
+        let total = self.table.live().len() + recently_dead;
         if total == 0 {
             return None;
         }
         let bound = to_u64(total);
-        let chosen = to_usize(self.draws.gossip.below(bound));
+        let chosen = to_usize(self.rngs.gossip.below(bound));
         match self.table.live().get(chosen) {
-            Some(place) => Some(self.target_at(*place)),
+            Some(index) => Some(self.target_at(*index)),
             None => self.target_of(self.tombstones.recent(chosen - self.table.live().len())?),
         }
     }
@@ -281,40 +281,40 @@ impl Swim {
     /// Returns up to `count` random members that are alive. They are distinct, from different zones if
     /// possible, and do not include `except`.
     pub(super) fn random_helpers(&mut self, count: usize, except: NodeId) -> Vec<MemberIndex> {
-        let mut found: Vec<MemberIndex> = Vec::with_capacity(count * 2);
+        let mut candidates: Vec<MemberIndex> = Vec::with_capacity(count * 2);
         for _ in 0..(count * 4 + 8) {
-            let Some(place) = self.table.random_live(&mut self.draws.probe) else { break };
-            let entry = self.table.entry(place);
-            if entry.state == State::Alive && entry.id() != except && !found.contains(&place) {
-                found.push(place);
-                if found.len() == count * 2 {
+            let Some(index) = self.table.random_live(&mut self.rngs.probe) else { break };
+            let entry = self.table.entry(index);
+            if entry.state == State::Alive && entry.id() != except && !candidates.contains(&index) {
+                candidates.push(index);
+                if candidates.len() == count * 2 {
                     break;
                 }
             }
         }
-        let target_zone = self.table.find(except).map(|place| self.table.zone(place));
-        spread_over_zones(&self.table, found, count, target_zone)
+        let target_zone = self.table.find(except).map(|index| self.table.zone(index));
+        spread_over_zones(&self.table, candidates, count, target_zone)
     }
 }
 
-/// Selects `count` members of `found`: one from each zone before a second one from any. The target's zone comes
+/// Selects `count` members of `candidates`: one from each zone before a second one from any. The target's zone comes
 /// last.
 fn spread_over_zones(
     table: &Table,
-    found: Vec<MemberIndex>,
+    candidates: Vec<MemberIndex>,
     count: usize,
     target_zone: Option<u16>,
 ) -> Vec<MemberIndex> {
     let mut seen: Vec<u16> = target_zone.into_iter().collect();
     let mut chosen = Vec::new();
     let mut rest = Vec::new();
-    for place in found {
-        let zone = table.zone(place);
+    for index in candidates {
+        let zone = table.zone(index);
         if seen.contains(&zone) {
-            rest.push(place);
+            rest.push(index);
         } else {
             seen.push(zone);
-            chosen.push(place);
+            chosen.push(index);
         }
     }
     chosen.extend(rest);

@@ -22,8 +22,8 @@ use crate::base::time::Instant;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LocalMember {
     pub(super) record: Record,
-    pub(super) stale_answered: Option<Instant>,
-    pub(super) conflict_reported: Option<Instant>,
+    pub(super) stale_answered_at: Option<Instant>,
+    pub(super) conflict_reported_at: Option<Instant>,
     pub(super) duplicate: Option<DuplicateProcess>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct LocalMember {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct DuplicateProcess {
     pub(super) boot: u32,
-    pub(super) began: RelativeStart,
+    pub(super) started: RelativeStart,
     /// This member's epoch after it exceeded that of the other process.
     pub(super) refutation_epoch: Epoch,
     pub(super) refutation_count: u32,
@@ -54,7 +54,7 @@ pub(super) enum RelativeStart {
 }
 
 /// Number of recent senders that are remembered.
-pub(super) const HEARD_MAX: usize = 16;
+pub(super) const RECENT_SENDERS_MAX: usize = 16;
 
 /// State of the failure detector. The largest field is last, so that the others share cache lines.
 #[derive(Clone, Deserialize, Serialize)]
@@ -66,8 +66,8 @@ pub(super) struct Probing {
     pub(super) sequence: u32,
     pub(super) awareness: u32,
     pub(super) round_trip: Option<RoundTrip>,
-    pub(super) heard_next: usize,
-    pub(super) heard: [Option<(NodeId, Instant)>; HEARD_MAX],
+    pub(super) next_sender_slot: usize,
+    pub(super) recent_senders: [Option<(NodeId, Instant)>; RECENT_SENDERS_MAX],
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -78,9 +78,9 @@ pub(super) struct Probe {
     /// of the probe is ignored.
     pub(super) epoch: Epoch,
     pub(super) sequence: u32,
-    pub(super) began: Instant,
+    pub(super) started_at: Instant,
     /// Time at which helpers are asked; `None` once they have been.
-    pub(super) ask_others_at: Option<Instant>,
+    pub(super) indirect_probe_at: Option<Instant>,
     pub(super) deadline: Instant,
     pub(super) helpers: Vec<NodeId>,
     pub(super) nacks: u32,
@@ -102,12 +102,12 @@ pub(super) struct Relays {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Relay {
     pub(super) sequence: u32,
-    pub(super) asker: Target,
-    pub(super) asker_sequence: u32,
+    pub(super) requester: Target,
+    pub(super) requester_sequence: u32,
     pub(super) target: NodeId,
     /// Time at which a nack is sent; `None` once it has been.
     pub(super) nack_at: Option<Instant>,
-    pub(super) ends: Instant,
+    pub(super) expires_at: Instant,
 }
 
 /// Number of accusers that are remembered: the first, and as many as can shorten a suspicion.
@@ -140,13 +140,13 @@ pub(super) enum Cause {
 /// stored in milliseconds since its start, rounded up.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Suspicion {
-    pub(super) began: Instant,
+    pub(super) started_at: Instant,
     pub(super) timeout_range: TimeoutRange,
     /// Hashes of the accusers, so that each counts once; 0 marks a free slot. If two accusers have the same
     /// hash, the second does not count, and the suspect has more time.
     pub(super) accusers: [u16; ACCUSERS_MAX],
     /// Latest accuser. Its ID is sent with the update about the suspicion.
-    pub(super) latest: NodeId,
+    pub(super) latest_accuser: NodeId,
     pub(super) cause: Cause,
     /// Failure domain of the suspect.
     pub(super) zone: u16,
@@ -164,10 +164,10 @@ pub(super) struct Suspicion {
 /// When the last suspicion ends, only the index is kept, so that the next one needs no new index.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Slab {
-    /// Index in `held` of the suspicion of each table position. An index beyond the end of `held` means that
+    /// Index in `entries` of the suspicion of each table position. An index beyond the end of `entries` means that
     /// there is none.
     pub(super) slots: Vec<u32>,
-    pub(super) held: Vec<(MemberIndex, Suspicion)>,
+    pub(super) entries: Vec<(MemberIndex, Suspicion)>,
 }
 
 /// All suspicions that one member has about others.
@@ -178,7 +178,7 @@ pub(super) struct Suspicions {
     /// Number of suspects in each failure domain.
     pub(super) zones: SortedMap<u16, usize>,
     /// Time before the timeout at which the suspect is notified.
-    pub(super) notice: Duration,
+    pub(super) notice_period: Duration,
 }
 
 /// State of a mass suspicion.
@@ -189,7 +189,7 @@ pub(super) struct MassSuspicion {
     /// Number of suspects when it began.
     pub(super) size: usize,
     /// A suspect answered shortly before the end, and the end was postponed.
-    pub(super) is_passing: bool,
+    pub(super) is_extended: bool,
 }
 
 /// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
@@ -202,7 +202,7 @@ pub(super) struct RollCall {
     pub(super) timeout: Duration,
     pub(super) pass: Option<Pass>,
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
-    pub(super) is_deaf: bool,
+    pub(super) are_datagrams_blocked: bool,
     /// Members that were called and have not answered.
     pub(super) silent: SortedMap<NodeId, Silence>,
     /// The same members, ordered by the round of their next ping or their suspicion.
@@ -215,9 +215,9 @@ pub(super) struct Pass {
     pub(super) position: usize,
     /// Distance between two positions. It is coprime to `places`, so the pass visits each entry once.
     pub(super) stride: usize,
-    pub(super) places: usize,
+    pub(super) index_bound: usize,
     /// Number of entries that are still to be read.
-    pub(super) left: usize,
+    pub(super) remaining: usize,
     pub(super) called: usize,
     pub(super) answered: usize,
 }
@@ -249,28 +249,28 @@ pub(super) struct Sender {
     /// Time since which no updates are queued.
     pub(super) settled_since: Option<Instant>,
     /// Time since which the queue is longer than a few datagrams.
-    pub(super) crowded_since: Option<Instant>,
+    pub(super) backlogged_since: Option<Instant>,
     /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
-    pub(super) at_hand: Option<Vec<u8>>,
-    pub(super) spare: Vec<Vec<u8>>,
+    pub(super) last_buffer: Option<Vec<u8>>,
+    pub(super) spare_buffers: Vec<Vec<u8>>,
     pub(super) chosen: Vec<MemberIndex>,
 }
 
 /// Number of classes of peers. A peer's class follows from its ID, which bounds the memory for the rate limit.
-pub(super) const CLASSES: usize = 32;
+pub(super) const PEER_CLASSES: usize = 32;
 
 /// Rate limit for datagrams and requests from peers, counted per period.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct RateLimit {
-    pub(super) spent: [u16; CLASSES],
-    pub(super) mismatch_reported: Option<Instant>,
+    pub(super) spent: [u16; PEER_CLASSES],
+    pub(super) mismatch_reported_at: Option<Instant>,
 }
 
 /// Part of the state that a datagram may have changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Effect {
     /// The probe, and nothing else that has a timer.
-    ProbeAlone,
+    ProbeOnly,
     /// Any part.
     Any,
 }
@@ -286,7 +286,7 @@ pub(super) struct Calls {
 pub(super) struct Call {
     pub(super) to: Target,
     pub(super) purpose: Purpose,
-    pub(super) asked: Instant,
+    pub(super) sent_at: Instant,
 }
 
 /// Purpose of a request, which decides how its answer is processed.
@@ -309,7 +309,7 @@ pub(super) enum Purpose {
 /// A request for metadata, with the owner's epoch and boot number when it was sent.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Fetch {
-    pub(super) of: NodeId,
+    pub(super) owner: NodeId,
     pub(super) epoch: Epoch,
     pub(super) boot: u32,
 }
@@ -321,13 +321,13 @@ pub(super) struct Syncing {
     pub(super) next: Instant,
     /// Earliest start of the next comparison.
     pub(super) not_before: Instant,
-    pub(super) under_way: Vec<Target>,
+    pub(super) in_progress: Vec<Target>,
     /// Members with which a comparison failed, and the time until which that counts.
     pub(super) failed: VecDeque<(Instant, Target)>,
     /// An unknown member was mentioned.
     pub(super) is_incomplete: bool,
     pub(super) has_disagreed: bool,
-    pub(super) agreed: u32,
+    pub(super) consecutive_matches: u32,
     /// Live members that another one considers dead, and that are to be notified.
     pub(super) accused: VecDeque<(NodeId, Epoch)>,
     /// Members that were notified, and the time until which they can refute the accusation.
@@ -336,18 +336,18 @@ pub(super) struct Syncing {
 
 /// Known metadata of the other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Descriptions {
-    pub(super) all: SortedMap<NodeId, Description>,
+pub(super) struct MetadataCache {
+    pub(super) all: SortedMap<NodeId, CachedMetadata>,
     /// Members whose metadata is to be fetched. Each is in the table.
     pub(super) wanted: BTreeSet<NodeId>,
     /// Member that was asked last. The search continues after it, so that one that does not answer delays no
     /// other.
-    pub(super) asked: Option<NodeId>,
+    pub(super) last_requested: Option<NodeId>,
 }
 
 /// The latest metadata of a member that has arrived.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Description {
+pub(super) struct CachedMetadata {
     pub(super) bytes: Vec<u8>,
     pub(super) hash: u32,
     /// Boot number of the process that published it. Each process counts its versions from 1.
@@ -359,7 +359,7 @@ pub(super) struct Description {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Joining {
     pub(super) seeds: Vec<Seed>,
-    pub(super) retry: Option<Instant>,
+    pub(super) retry_at: Option<Instant>,
     pub(super) attempts: u32,
 }
 
@@ -378,5 +378,5 @@ pub(super) struct LeaveState {
     pub(super) sequences: Vec<u32>,
     pub(super) acks: usize,
     /// Number of remaining rounds, once there are enough acks or the maximum number of rounds is reached.
-    pub(super) ends_in: Option<u32>,
+    pub(super) final_rounds_left: Option<u32>,
 }

@@ -46,7 +46,7 @@ impl TimeoutRange {
         TimeoutRange { shortest_ms: millis(shortest), longest_ms: millis(longest), confirmations }
     }
 
-    fn time(&self, confirmations: usize) -> Duration {
+    fn timeout(&self, confirmations: usize) -> Duration {
         let shortest = Duration::from_millis(self.shortest_ms.into());
         let longest = Duration::from_millis(self.longest_ms.into());
         if self.confirmations == 0 {
@@ -58,17 +58,17 @@ impl TimeoutRange {
 }
 
 /// Number of simultaneous suspects from which an answer by one helps the others.
-const MANY: usize = 3;
+const MANY_SUSPECTS: usize = 3;
 
-/// Returns the milliseconds from `began` to `until`, rounded up.
-fn millis_until(began: Instant, until: Instant) -> NonZeroU32 {
-    let millis = until.saturating_since(began).as_nanos().div_ceil(1_000_000);
+/// Returns the milliseconds from `started_at` to `until`, rounded up.
+fn millis_until(started_at: Instant, until: Instant) -> NonZeroU32 {
+    let millis = until.saturating_since(started_at).as_nanos().div_ceil(1_000_000);
     NonZeroU32::new(saturating_u32(millis)).unwrap_or(NonZeroU32::MIN)
 }
 
 impl Suspicion {
     /// Checks that another accuser shortens the timeout.
-    fn counts(&self, accuser: u16) -> bool {
+    fn is_new_confirmation(&self, accuser: u16) -> bool {
         let is_enough = self.confirmations() >= usize::from(self.timeout_range.confirmations);
         !is_enough && !self.accusers.contains(&accuser)
     }
@@ -78,19 +78,19 @@ impl Suspicion {
     }
 
     fn deadline(&self) -> Instant {
-        let by_terms = self.began + self.timeout_range.time(self.confirmations());
-        let others = [self.grace_until, self.held_until];
-        let others = others.into_iter().flatten();
-        others
-            .map(|millis| self.began + Duration::from_millis(millis.get().into()))
-            .fold(by_terms, Instant::max)
+        let by_confirmations = self.started_at + self.timeout_range.timeout(self.confirmations());
+        let extensions = [self.grace_until, self.held_until];
+        let extensions = extensions.into_iter().flatten();
+        extensions
+            .map(|millis| self.started_at + Duration::from_millis(millis.get().into()))
+            .fold(by_confirmations, Instant::max)
     }
 
-    /// Returns the time of the next action: the notice to the suspect, `notice` before the timeout, or the
+    /// Returns the time of the next action: the notice to the suspect, `notice_period` before the timeout, or the
     /// timeout.
-    fn due(&self, notice: Duration) -> Instant {
-        let time = self.deadline().saturating_since(self.began);
-        self.began + if self.is_notified { time } else { time.saturating_sub(notice) }
+    fn due(&self, notice_period: Duration) -> Instant {
+        let timeout = self.deadline().saturating_since(self.started_at);
+        self.started_at + if self.is_notified { timeout } else { timeout.saturating_sub(notice_period) }
     }
 }
 
@@ -102,7 +102,7 @@ pub(super) enum Due {
     /// The suspicion has timed out.
     TimedOut {
         /// Table position of the suspect.
-        place: MemberIndex,
+        index: MemberIndex,
         /// Whether the suspicion was based on a report that the member has left.
         reported_left: bool,
     },
@@ -114,46 +114,46 @@ fn hash_of(accuser: NodeId) -> u16 {
 }
 
 impl Slab {
-    const NOWHERE: u32 = u32::MAX;
+    const NO_SLOT: u32 = u32::MAX;
 
-    fn slot(&self, place: MemberIndex) -> Option<usize> {
-        let slot = usize::try_from(*self.slots.get(place.at())?).ok()?;
-        (slot < self.held.len()).then_some(slot)
+    fn slot(&self, index: MemberIndex) -> Option<usize> {
+        let slot = usize::try_from(*self.slots.get(index.as_usize())?).ok()?;
+        (slot < self.entries.len()).then_some(slot)
     }
 
-    fn get(&self, place: MemberIndex) -> Option<&Suspicion> {
-        self.slot(place).map(|slot| &self.held[slot].1)
+    fn get(&self, index: MemberIndex) -> Option<&Suspicion> {
+        self.slot(index).map(|slot| &self.entries[slot].1)
     }
 
-    fn get_mut(&mut self, place: MemberIndex) -> Option<&mut Suspicion> {
-        self.slot(place).map(|slot| &mut self.held[slot].1)
+    fn get_mut(&mut self, index: MemberIndex) -> Option<&mut Suspicion> {
+        self.slot(index).map(|slot| &mut self.entries[slot].1)
     }
 
     /// Adds the suspicion of a position that has none.
-    fn insert(&mut self, place: MemberIndex, suspicion: Suspicion) {
-        let slot = u32::try_from(self.held.len()).expect("there are fewer than 2^32 members");
-        if self.slots.len() <= place.at() {
+    fn insert(&mut self, index: MemberIndex, suspicion: Suspicion) {
+        let slot = u32::try_from(self.entries.len()).expect("there are fewer than 2^32 members");
+        if self.slots.len() <= index.as_usize() {
             // This is rare: it happens only for the highest position so far.
-            self.slots.reserve_exact(place.at() + 1 - self.slots.len());
-            self.slots.resize(place.at() + 1, Self::NOWHERE);
+            self.slots.reserve_exact(index.as_usize() + 1 - self.slots.len());
+            self.slots.resize(index.as_usize() + 1, Self::NO_SLOT);
         }
-        self.slots[place.at()] = slot;
-        if self.held.len() == self.held.capacity() {
+        self.slots[index.as_usize()] = slot;
+        if self.entries.len() == self.entries.capacity() {
             // After a partition, thousands of simulated members have thousands of suspicions each. Doubling the
             // capacity would waste too much memory.
-            self.held.reserve_exact(self.held.len() / 4 + 4);
+            self.entries.reserve_exact(self.entries.len() / 4 + 4);
         }
-        self.held.push((place, suspicion));
+        self.entries.push((index, suspicion));
     }
 
-    fn remove(&mut self, place: MemberIndex) -> Option<Suspicion> {
-        let slot = self.slot(place)?;
-        let freed = core::mem::replace(&mut self.slots[place.at()], Self::NOWHERE);
-        let (_, suspicion) = self.held.swap_remove(slot);
-        if let Some((moved, _)) = self.held.get(slot) {
-            self.slots[moved.at()] = freed;
-        } else if self.held.is_empty() {
-            self.held = Vec::new();
+    fn remove(&mut self, index: MemberIndex) -> Option<Suspicion> {
+        let slot = self.slot(index)?;
+        let freed = core::mem::replace(&mut self.slots[index.as_usize()], Self::NO_SLOT);
+        let (_, suspicion) = self.entries.swap_remove(slot);
+        if let Some((moved, _)) = self.entries.get(slot) {
+            self.slots[moved.as_usize()] = freed;
+        } else if self.entries.is_empty() {
+            self.entries = Vec::new();
         }
         Some(suspicion)
     }
@@ -171,64 +171,69 @@ pub(super) struct Accusation {
 }
 
 impl Suspicions {
-    pub(super) fn new(notice: Duration) -> Suspicions {
-        Suspicions { all: Slab::default(), order: BTreeSet::new(), zones: SortedMap::new(), notice }
+    pub(super) fn new(notice_period: Duration) -> Suspicions {
+        Suspicions { all: Slab::default(), order: BTreeSet::new(), zones: SortedMap::new(), notice_period }
     }
 
     /// Starts a suspicion, or restarts it.
-    pub(super) fn begin(&mut self, place: MemberIndex, accusation: Accusation, now: Instant) {
-        self.end(place);
+    pub(super) fn begin(&mut self, index: MemberIndex, accusation: Accusation, now: Instant) {
+        self.end(index);
         let Accusation { by, cause, zone, timeout_range, held_until } = accusation;
         let mut accusers = [0; ACCUSERS_MAX];
         accusers[0] = hash_of(by);
         let suspicion = Suspicion {
-            began: now,
+            started_at: now,
             timeout_range,
             accusers,
-            latest: by,
+            latest_accuser: by,
             cause,
             zone,
             is_notified: false,
             grace_until: None,
             held_until: held_until.map(|until| millis_until(now, until)),
         };
-        self.order.insert((suspicion.due(self.notice), place));
-        self.all.insert(place, suspicion);
+        self.order.insert((suspicion.due(self.notice_period), index));
+        self.all.insert(index, suspicion);
         *self.zones.entry(zone).or_default() += 1;
     }
 
     /// Changes a suspicion, and updates its position in the timer order.
-    fn change<T>(&mut self, place: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
-        let suspicion = self.all.get_mut(place)?;
-        self.order.remove(&(suspicion.due(self.notice), place));
+    fn change<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
+        let suspicion = self.all.get_mut(index)?;
+        self.order.remove(&(suspicion.due(self.notice_period), index));
         let changed = change(suspicion);
-        self.order.insert((suspicion.due(self.notice), place));
+        self.order.insert((suspicion.due(self.notice_period), index));
         Some(changed)
     }
 
     /// Changes all suspicions, and rebuilds the timer order.
     fn change_all(&mut self, change: impl Fn(&mut Suspicion)) {
-        let notice = self.notice;
-        for (_, suspicion) in &mut self.all.held {
+        let notice_period = self.notice_period;
+        for (_, suspicion) in &mut self.all.entries {
             change(suspicion);
         }
-        self.order = self.all.held.iter().map(|(place, one)| (one.due(notice), *place)).collect();
+        self.order = self
+            .all
+            .entries
+            .iter()
+            .map(|(index, suspicion)| (suspicion.due(notice_period), *index))
+            .collect();
     }
 
     /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
-    pub(super) fn confirm(&mut self, place: MemberIndex, by: NodeId) -> bool {
+    pub(super) fn confirm(&mut self, index: MemberIndex, by: NodeId) -> bool {
         let accuser = hash_of(by);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
         // lookup.
-        let is_news = self.all.get(place).is_some_and(|suspicion| suspicion.counts(accuser));
-        if is_news {
-            self.change(place, |suspicion| {
-                suspicion.latest = by;
+        let is_new = self.all.get(index).is_some_and(|suspicion| suspicion.is_new_confirmation(accuser));
+        if is_new {
+            self.change(index, |suspicion| {
+                suspicion.latest_accuser = by;
                 let free = suspicion.accusers.iter_mut().find(|accuser| **accuser == 0);
                 *free.expect("each confirmation that counts has a slot") = accuser;
             });
         }
-        is_news
+        is_new
     }
 
     /// Shortens a suspicion after another member reported the suspect dead.
@@ -237,11 +242,11 @@ impl Suspicions {
     /// until `grace_until`. It never extends a suspicion: after a crash, the suspicions of all members time out
     /// one shortly after the other, and the first reports would delay all others. Returns whether this was the
     /// first report.
-    pub(super) fn hasten(&mut self, place: MemberIndex, grace_until: Instant) -> bool {
-        let is_first = self.change(place, |suspicion| {
+    pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
+        let is_first = self.change(index, |suspicion| {
             let is_first = suspicion.grace_until.is_none();
-            let by = millis_until(suspicion.began, grace_until.min(suspicion.deadline()));
-            suspicion.grace_until.get_or_insert(by);
+            let grace_ms = millis_until(suspicion.started_at, grace_until.min(suspicion.deadline()));
+            suspicion.grace_until.get_or_insert(grace_ms);
             suspicion.timeout_range.longest_ms = suspicion.timeout_range.shortest_ms;
             is_first
         });
@@ -249,21 +254,21 @@ impl Suspicions {
     }
 
     /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
-    pub(super) fn limit(&mut self, place: MemberIndex, until: Instant) {
-        self.change(place, |suspicion| {
+    pub(super) fn cap_timeout(&mut self, index: MemberIndex, until: Instant) {
+        self.change(index, |suspicion| {
             let range = &mut suspicion.timeout_range;
-            let limit_ms = millis_until(suspicion.began, until).get().max(range.shortest_ms);
+            let limit_ms = millis_until(suspicion.started_at, until).get().max(range.shortest_ms);
             range.longest_ms = range.longest_ms.min(limit_ms);
         });
     }
 
     /// Ends a suspicion, because the suspect refuted it or is dead.
-    pub(super) fn end(&mut self, place: MemberIndex) {
-        let Some(suspicion) = self.all.remove(place) else { return };
-        self.order.remove(&(suspicion.due(self.notice), place));
-        let others = self.zones.get_mut(&suspicion.zone).expect("it was counted");
-        *others -= 1;
-        if *others == 0 {
+    pub(super) fn end(&mut self, index: MemberIndex) {
+        let Some(suspicion) = self.all.remove(index) else { return };
+        self.order.remove(&(suspicion.due(self.notice_period), index));
+        let count = self.zones.get_mut(&suspicion.zone).expect("it was counted");
+        *count -= 1;
+        if *count == 0 {
             self.zones.remove(&suspicion.zone);
         }
     }
@@ -274,8 +279,10 @@ impl Suspicions {
     }
 
     /// Returns the latest accuser, and whether it reported that the member has left.
-    pub(super) fn accuser(&self, place: MemberIndex) -> Option<(NodeId, bool)> {
-        self.all.get(place).map(|suspicion| (suspicion.latest, suspicion.cause == Cause::ReportedLeft))
+    pub(super) fn accuser(&self, index: MemberIndex) -> Option<(NodeId, bool)> {
+        self.all
+            .get(index)
+            .map(|suspicion| (suspicion.latest_accuser, suspicion.cause == Cause::ReportedLeft))
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -284,20 +291,20 @@ impl Suspicions {
 
     /// Returns the next action that is due. A suspicion that has timed out is removed.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<Due> {
-        let place = self.order.first().filter(|(due, _)| *due <= now)?.1;
-        let suspicion = self.all.get(place)?;
+        let index = self.order.first().filter(|(due, _)| *due <= now)?.1;
+        let suspicion = self.all.get(index)?;
         if !suspicion.is_notified {
-            self.change(place, |suspicion| suspicion.is_notified = true);
-            return Some(Due::Notify(place));
+            self.change(index, |suspicion| suspicion.is_notified = true);
+            return Some(Due::Notify(index));
         }
         let reported_left = suspicion.cause == Cause::ReportedLeft;
-        self.end(place);
-        Some(Due::TimedOut { place, reported_left })
+        self.end(index);
+        Some(Due::TimedOut { index, reported_left })
     }
 
     /// Extends all suspicions after a pause of this process, in which refutations may have been missed.
     pub(super) fn extend(&mut self, by: Duration) {
-        self.change_all(|suspicion| suspicion.began = suspicion.began + by);
+        self.change_all(|suspicion| suspicion.started_at = suspicion.started_at + by);
     }
 
     /// Postpones the timeout of all suspects that did not answer, due to a mass suspicion. They are notified
@@ -305,7 +312,7 @@ impl Suspicions {
     pub(super) fn hold(&mut self, until: Instant) {
         self.change_all(|suspicion| {
             if suspicion.cause == Cause::Silence {
-                suspicion.held_until = Some(millis_until(suspicion.began, until));
+                suspicion.held_until = Some(millis_until(suspicion.started_at, until));
                 suspicion.is_notified = false;
             }
         });
@@ -314,13 +321,13 @@ impl Suspicions {
     /// Gives all suspects time until at least `until`, once for each suspect.
     fn grant_grace_period(&mut self, until: Instant) {
         self.change_all(|suspicion| {
-            let by = millis_until(suspicion.began, until);
-            suspicion.grace_until.get_or_insert(by);
+            let grace_ms = millis_until(suspicion.started_at, until);
+            suspicion.grace_until.get_or_insert(grace_ms);
         });
     }
 
     pub(super) fn len(&self) -> usize {
-        self.all.held.len()
+        self.all.entries.len()
     }
 }
 
@@ -330,18 +337,20 @@ impl Swim {
     /// The network was probably the cause, and has recovered. So the others are about to refute their
     /// suspicions too, and must not time out before that.
     pub(super) fn grant_grace_period(&mut self) {
-        if self.suspicions.len() >= MANY && self.config.caution.doubt && !self.handle_mass_suspicion_answer()
+        if self.suspicions.len() >= MANY_SUSPECTS
+            && self.config.caution.doubt
+            && !self.handle_mass_suspicion_answer()
         {
             self.suspicions.grant_grace_period(self.now + self.period());
         }
     }
 
     /// Checks whether the sender of a datagram is one of many suspects.
-    pub(super) fn note_suspect_answer(&mut self, id: NodeId) {
+    pub(super) fn on_datagram_from(&mut self, id: NodeId) {
         let is_suspect = |swim: &Swim| {
-            swim.table.find(id).is_some_and(|place| swim.table.entry(place).state == State::Suspect)
+            swim.table.find(id).is_some_and(|index| swim.table.entry(index).state == State::Suspect)
         };
-        if self.suspicions.len() >= MANY && is_suspect(self) {
+        if self.suspicions.len() >= MANY_SUSPECTS && is_suspect(self) {
             self.grant_grace_period();
         }
     }
@@ -353,13 +362,13 @@ mod tests {
     use super::*;
 
     fn timeout_range(n: usize) -> TimeoutRange {
-        let shortest = Timing::LAN.suspicion_shortest(n);
+        let shortest = Timing::LAN.min_suspicion_timeout(n);
         TimeoutRange::new(shortest, shortest * Timing::LAN.suspicion_beta, Timing::LAN.confirmations(n))
     }
 
     #[test]
     fn suspicion_timeouts_match_reference_values() {
-        let tenths = |n: usize| [0, 1, 2].map(|c| (timeout_range(n).time(c).as_millis() + 50) / 100);
+        let tenths = |n: usize| [0, 1, 2].map(|c| (timeout_range(n).timeout(c).as_millis() + 50) / 100);
         assert_eq!(tenths(10), [240, 114, 40]);
         assert_eq!(tenths(100), [480, 228, 80]);
         assert_eq!(tenths(1000), [720, 341, 120]);
@@ -372,7 +381,7 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
-    fn at(seconds: u64) -> Instant {
+    fn as_usize(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
     }
 
@@ -386,54 +395,57 @@ mod tests {
 
     #[test]
     fn the_same_accuser_counts_once_and_no_more_than_k_count() {
-        let place = MemberIndex::OWN;
+        let index = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
-        assert!(!suspicions.confirm(place, node(1)));
-        assert!(suspicions.confirm(place, node(2)));
-        assert!(!suspicions.confirm(place, node(2)));
-        assert!(suspicions.confirm(place, node(3)));
-        assert!(!suspicions.confirm(place, node(4)), "k are enough");
+        assert!(!suspicions.confirm(index, node(1)));
+        assert!(suspicions.confirm(index, node(2)));
+        assert!(!suspicions.confirm(index, node(2)));
+        assert!(suspicions.confirm(index, node(3)));
+        assert!(!suspicions.confirm(index, node(4)), "k are enough");
         assert_eq!(suspicions.deadline(), Some(at(7)));
         assert_eq!(suspicions.next_due(at(6)), None);
-        assert_eq!(suspicions.next_due(at(7)), Some(Due::Notify(place)));
+        assert_eq!(suspicions.next_due(at(7)), Some(Due::Notify(index)));
         assert_eq!(suspicions.next_due(at(7)), None);
         suspicions.extend(Duration::from_secs(30));
         assert_eq!(suspicions.next_due(at(37)), None);
-        assert_eq!(suspicions.next_due(at(38)), Some(Due::TimedOut { place, reported_left: false }));
+        assert_eq!(suspicions.next_due(at(38)), Some(Due::TimedOut { index, reported_left: false }));
         assert_eq!((suspicions.len(), suspicions.in_zone(0)), (0, 0));
     }
 
     #[test]
     fn held_suspicion_is_not_shortened() {
-        let place = MemberIndex::OWN;
+        let index = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
         suspicions.hold(at(50));
-        assert!(suspicions.confirm(place, node(2)) && suspicions.confirm(place, node(3)));
-        assert!(suspicions.hasten(place, at(9)));
-        assert_eq!(suspicions.next_due(at(49)), Some(Due::Notify(place)));
+        assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
+        assert!(suspicions.shorten_on_dead_claim(index, at(9)));
+        assert_eq!(suspicions.next_due(at(49)), Some(Due::Notify(index)));
         assert_eq!(suspicions.deadline(), Some(at(50)));
         suspicions.hold(at(60));
-        assert_eq!(suspicions.next_due(at(59)), Some(Due::Notify(place)), "it is told again");
+        assert_eq!(suspicions.next_due(at(59)), Some(Due::Notify(index)), "it is told again");
     }
 
     #[test]
     fn death_report_leaves_suspect_one_period_without_extending_timeout() {
-        let place = MemberIndex::OWN;
+        let index = MemberIndex::OWN;
         for (confirmations, grace, expected) in [(0, 3, 8), (0, 21, 21), (2, 3, 8), (2, 9, 8)] {
             let mut suspicions = accused(Cause::Silence);
             for by in 2..2 + confirmations {
-                assert!(suspicions.confirm(place, node(by)));
+                assert!(suspicions.confirm(index, node(by)));
             }
-            assert!(suspicions.hasten(place, at(grace)));
-            assert!(!suspicions.hasten(place, at(grace + 9)), "only the first report leaves time");
-            assert_eq!(suspicions.next_due(at(expected - 1)), Some(Due::Notify(place)));
+            assert!(suspicions.shorten_on_dead_claim(index, at(grace)));
+            assert!(
+                !suspicions.shorten_on_dead_claim(index, at(grace + 9)),
+                "only the first report leaves time"
+            );
+            assert_eq!(suspicions.next_due(at(expected - 1)), Some(Due::Notify(index)));
             assert_eq!(suspicions.deadline(), Some(at(expected)), "{confirmations} confirmations");
         }
     }
 
     #[test]
     fn suspicions_end_in_any_order_and_release_memory() {
-        let place = |number: u32| MemberIndex::OWN.plus(number);
+        let index = |number: u32| MemberIndex::OWN.plus(number);
         let mut suspicions = Suspicions::new(NOTICE);
         for number in 0..100 {
             let accusation = Accusation {
@@ -443,15 +455,15 @@ mod tests {
                 timeout_range: timeout_range(100),
                 held_until: None,
             };
-            suspicions.begin(place(number), accusation, at(u64::from(number)));
+            suspicions.begin(index(number), accusation, at(u64::from(number)));
         }
         for number in (0..100).map(|step| step * 37 % 100) {
-            assert_eq!(suspicions.accuser(place(number)), Some((node(u64::from(number) + 1), false)));
-            suspicions.end(place(number));
-            assert_eq!(suspicions.accuser(place(number)), None);
+            assert_eq!(suspicions.accuser(index(number)), Some((node(u64::from(number) + 1), false)));
+            suspicions.end(index(number));
+            assert_eq!(suspicions.accuser(index(number)), None);
         }
         assert_eq!((suspicions.len(), suspicions.in_zone(0), suspicions.deadline()), (0, 0, None));
-        assert_eq!((suspicions.all.slots.capacity(), suspicions.all.held.capacity()), (100, 0));
+        assert_eq!((suspicions.all.slots.capacity(), suspicions.all.entries.capacity()), (100, 0));
     }
 
     #[test]
@@ -461,7 +473,7 @@ mod tests {
         assert_eq!(suspicions.next_due(at(47)), Some(Due::Notify(MemberIndex::OWN)));
         assert_eq!(
             suspicions.next_due(at(48)),
-            Some(Due::TimedOut { place: MemberIndex::OWN, reported_left: true })
+            Some(Due::TimedOut { index: MemberIndex::OWN, reported_left: true })
         );
     }
 }

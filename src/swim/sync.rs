@@ -46,39 +46,39 @@ use crate::base::time::Instant;
 /// Maximum number of entries in one answer. The rest is compared next time.
 const KNOWN_MAX: usize = 20_000;
 /// Maximum number of records from a table that are passed on by gossip. If there are more, none is.
-const NEWS_MAX: usize = 64;
+const GOSSIPED_RECORDS_MAX: usize = 64;
 /// Maximum number of accused members that wait to be notified. Further ones are not added.
 const ACCUSED_MAX: usize = 65_536;
 /// Maximum number of accused members that are notified per gossip interval.
-const NOTIFIED_AT_ONCE: usize = 64;
+const NOTIFIED_PER_INTERVAL_MAX: usize = 64;
 /// Maximum number of comparisons in progress. One of them is reserved for those that this member starts on its
 /// own.
-const UNDER_WAY_MAX: usize = 3;
+const IN_PROGRESS_MAX: usize = 3;
 /// Number of periods for which a failed comparison counts. In that time, a different hash alone does not start
 /// another one with the same member.
-const BACK_OFF_PERIODS: u32 = 30;
+const BACKOFF_PERIODS: u32 = 30;
 /// Maximum number of failed comparisons that are remembered.
 const FAILED_MAX: usize = 64;
 /// Number of consecutive datagrams with an equal hash that count as convergence.
-const AGREED: u32 = 3;
+const MATCHES_FOR_CONVERGENCE: u32 = 3;
 
 impl Syncing {
     pub(super) fn start(now: Instant, interval: Duration) -> Syncing {
         Syncing {
             next: now + interval,
             not_before: now,
-            under_way: Vec::new(),
+            in_progress: Vec::new(),
             failed: VecDeque::new(),
             is_incomplete: false,
             has_disagreed: false,
-            agreed: 0,
+            consecutive_matches: 0,
             accused: VecDeque::new(),
             notified: VecDeque::new(),
         }
     }
 
     /// Notes that an unknown member was mentioned.
-    pub(super) fn note_unknown_member(&mut self) {
+    pub(super) fn record_unknown_member(&mut self) {
         self.is_incomplete = true;
     }
 
@@ -87,7 +87,7 @@ impl Syncing {
     }
 
     /// Returns the number of accused members that wait to be notified.
-    pub(super) fn accused(&self) -> usize {
+    pub(super) fn accused_count(&self) -> usize {
         self.accused.len()
     }
 
@@ -103,20 +103,20 @@ impl Swim {
     /// Compares the membership hash in a header with the local one. Starts a table comparison if needed.
     pub(super) fn compare_hash(&mut self, header: &Header, from: Target) {
         if header.membership_hash == self.table.hash() {
-            self.syncing.agreed = self.syncing.agreed.saturating_add(1);
+            self.syncing.consecutive_matches = self.syncing.consecutive_matches.saturating_add(1);
             self.syncing.is_incomplete = false;
-            if self.syncing.has_disagreed && self.syncing.agreed >= AGREED {
+            if self.syncing.has_disagreed && self.syncing.consecutive_matches >= MATCHES_FOR_CONVERGENCE {
                 self.syncing.has_disagreed = false;
                 self.emit(Event::Converged(header.membership_hash));
             }
             return;
         }
         self.syncing.has_disagreed = true;
-        self.syncing.agreed = 0;
-        let gossip_is_over = self.is_settled() && header.is_settled;
-        let gossip_is_not_enough = self.is_overwhelmed() || header.is_overwhelmed;
-        let is_due = gossip_is_over || gossip_is_not_enough || self.syncing.is_incomplete;
-        if is_due && self.may_ask_for_its_hash(from) {
+        self.syncing.consecutive_matches = 0;
+        let is_gossip_settled = self.is_settled() && header.is_settled;
+        let is_gossip_overwhelmed = self.is_overwhelmed() || header.is_overwhelmed;
+        let is_due = is_gossip_settled || is_gossip_overwhelmed || self.syncing.is_incomplete;
+        if is_due && self.may_sync_with(from) {
             self.compare_tables(from);
         }
     }
@@ -125,12 +125,12 @@ impl Swim {
     ///
     /// Such datagrams make this member send requests. A sender that does not answer them must not block
     /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
-    fn may_ask_for_its_hash(&self, from: Target) -> bool {
-        let is_it = |other: &Target| other.id == from.id;
+    fn may_sync_with(&self, from: Target) -> bool {
+        let is_same_peer = |other: &Target| other.id == from.id;
         let has_failed = !self.table.live().is_empty()
-            && self.syncing.failed.iter().any(|(until, with)| self.now < *until && is_it(with));
-        let is_under_way = self.syncing.under_way.iter().any(is_it);
-        !has_failed && !is_under_way && self.syncing.under_way.len() + 1 < UNDER_WAY_MAX
+            && self.syncing.failed.iter().any(|(until, peer)| self.now < *until && is_same_peer(peer));
+        let is_in_progress = self.syncing.in_progress.iter().any(is_same_peer);
+        !has_failed && !is_in_progress && self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX
     }
 
     /// Compares tables with a random member at intervals, if recent datagrams had a different hash.
@@ -138,80 +138,83 @@ impl Swim {
         if self.syncing.next > self.now {
             return;
         }
-        self.syncing.next = self.now + self.config.timing.sync_every(self.table.size());
+        self.syncing.next = self.now + self.config.timing.scaled_sync_interval(self.table.size());
         if self.syncing.has_disagreed
-            && let Some(place) = self.table.random_live(&mut self.draws.heal)
+            && let Some(index) = self.table.random_live(&mut self.rngs.heal)
         {
-            self.compare_tables(self.target_at(place));
+            self.compare_tables(self.target_at(index));
         }
     }
 
     /// Starts a table comparison with another member, unless one has just started.
-    pub(super) fn compare_tables(&mut self, with: Target) {
+    pub(super) fn compare_tables(&mut self, peer: Target) {
         // A member without seeds depends on being contacted by others. It compares tables like all other
         // members.
-        let is_here = matches!(
+        let may_sync = matches!(
             self.lifecycle,
             Lifecycle::Idle | Lifecycle::Active | Lifecycle::Isolated | Lifecycle::Joining
         );
-        if !is_here || self.now < self.syncing.not_before || self.syncing.under_way.len() >= UNDER_WAY_MAX {
+        if !may_sync
+            || self.now < self.syncing.not_before
+            || self.syncing.in_progress.len() >= IN_PROGRESS_MAX
+        {
             return;
         }
         let buckets = self.table.buckets().to_vec();
-        if self.ask(with, Purpose::Digest, Question::Digest(buckets)) {
+        if self.send_request(peer, Purpose::Digest, Question::Digest(buckets)) {
             self.stats.syncs += 1;
-            self.syncing.under_way.push(with);
+            self.syncing.in_progress.push(peer);
             self.syncing.is_incomplete = false;
             self.syncing.not_before = self.now + self.period() / 2;
         }
     }
 
     /// Removes a comparison that has finished or failed.
-    pub(super) fn sync_has_ended(&mut self, with: Target) {
-        let is_it = |other: &Target| other.address == with.address;
-        if let Some(position) = self.syncing.under_way.iter().position(is_it) {
-            self.syncing.under_way.swap_remove(position);
+    pub(super) fn end_sync(&mut self, peer: Target) {
+        let is_same_peer = |other: &Target| other.address == peer.address;
+        if let Some(position) = self.syncing.in_progress.iter().position(is_same_peer) {
+            self.syncing.in_progress.swap_remove(position);
         }
     }
 
     /// Handles the failure of a comparison.
-    pub(super) fn sync_has_failed(&mut self, with: Target) {
-        self.sync_has_ended(with);
+    pub(super) fn on_sync_failed(&mut self, peer: Target) {
+        self.end_sync(peer);
         if self.syncing.failed.len() == FAILED_MAX {
             self.syncing.failed.pop_front();
         }
-        self.syncing.failed.push_back((self.now + self.period().saturating_mul(BACK_OFF_PERIODS), with));
+        self.syncing.failed.push_back((self.now + self.period().saturating_mul(BACKOFF_PERIODS), peer));
     }
 
-    /// Returns the entries in all buckets whose hashes differ from `theirs`.
-    pub(super) fn differences(&mut self, theirs: &[u64]) -> Answer {
+    /// Returns the entries in all buckets whose hashes differ from `remote`.
+    pub(super) fn answer_digest(&mut self, remote: &[u64]) -> Answer {
         let mut buckets = Vec::new();
         let mut known = Vec::new();
-        if theirs.len() == BUCKETS {
+        if remote.len() == BUCKETS {
             // The first bucket is random, so that entries that do not fit are compared another time.
-            let first = to_usize(self.draws.heal.below(256));
-            let ours = self.table.buckets();
+            let first = to_usize(self.rngs.heal.below(256));
+            let local = self.table.buckets();
             for bucket in (0..BUCKETS).map(|step| (first + step) % BUCKETS) {
-                if theirs[bucket] == ours[bucket] {
+                if remote[bucket] == local[bucket] {
                     continue;
                 }
                 if known.len() >= KNOWN_MAX {
                     break;
                 }
                 buckets.push(u8::try_from(bucket).expect("there are 256 buckets"));
-                known.extend(self.table.bucket(bucket).map(|place| self.known(place)));
+                known.extend(self.table.bucket(bucket).map(|index| self.known(index)));
             }
         }
         Answer::Differences { buckets, known }
     }
 
-    fn known(&self, place: MemberIndex) -> Known {
-        let entry = self.table.entry(place);
-        Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: self.table.word(place) }
+    fn known(&self, index: MemberIndex) -> Known {
+        let entry = self.table.entry(index);
+        Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: self.table.record_hash(index) }
     }
 
     /// Processes the differences: determines which records to request and which to send.
-    pub(super) fn differ(&mut self, from: Target, mut buckets: Vec<u8>, mut known: Vec<Known>) {
+    pub(super) fn handle_differences(&mut self, from: Target, mut buckets: Vec<u8>, mut known: Vec<Known>) {
         buckets.sort_unstable();
         buckets.dedup();
         known.truncate(KNOWN_MAX * 2);
@@ -220,12 +223,12 @@ impl Swim {
         let mut wanted = Vec::new();
         let mut cards = Vec::new();
         let mut accused = Vec::new();
-        for theirs in &known {
-            match self.weigh(*theirs, from) {
-                Weight::Same => {}
-                Weight::Wanted => wanted.push(theirs.id),
-                Weight::Lacking(place) => cards.extend(self.card_if_said(place)),
-                Weight::Accused(epoch) => accused.push((theirs.id, epoch)),
+        for remote in &known {
+            match self.compare_entry(*remote, from) {
+                EntryDiff::Same => {}
+                EntryDiff::RemoteIsNewer => wanted.push(remote.id),
+                EntryDiff::LocalIsNewer(index) => cards.extend(self.current_card(index)),
+                EntryDiff::DeadHere(epoch) => accused.push((remote.id, epoch)),
             }
         }
         for bucket in buckets {
@@ -233,88 +236,89 @@ impl Swim {
             if cards.len() >= KNOWN_MAX {
                 break;
             }
-            for place in self.table.bucket(usize::from(bucket)) {
-                let entry = self.table.entry(place);
+            for index in self.table.bucket(usize::from(bucket)) {
+                let entry = self.table.entry(index);
                 let is_mentioned = known.binary_search_by_key(&entry.id(), |known| known.id).is_ok();
                 if !is_mentioned && entry.state.is_live() {
-                    cards.extend(self.card_if_said(place));
+                    cards.extend(self.current_card(index));
                 }
             }
         }
-        let is_nothing = wanted.is_empty() && cards.is_empty() && accused.is_empty();
+        let is_empty = wanted.is_empty() && cards.is_empty() && accused.is_empty();
         let question = Question::Exchange { wanted, cards, accused };
-        if is_nothing || !self.ask(from, Purpose::Exchange, question) {
-            self.sync_has_ended(from);
+        if is_empty || !self.send_request(from, Purpose::Exchange, question) {
+            self.end_sync(from);
         }
     }
 
     /// Compares the other side's entry for a member with the local one.
-    fn weigh(&mut self, theirs: Known, from: Target) -> Weight {
-        let Some(place) = self.table.find(theirs.id) else {
-            return if theirs.state.is_live() { Weight::Wanted } else { Weight::Same };
+    fn compare_entry(&mut self, remote: Known, from: Target) -> EntryDiff {
+        let Some(index) = self.table.find(remote.id) else {
+            return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::Same };
         };
-        if theirs.id == self.config.id && theirs.state == State::Left {
-            self.start_later_generation(theirs.epoch);
+        if remote.id == self.config.id && remote.state == State::Left {
+            self.start_later_generation(remote.epoch);
         }
-        let (state, epoch) = self.held(place);
-        let word = self.table.word(place);
-        let is_disputed = theirs.epoch == epoch && theirs.word != word && theirs.word != 0 && word != 0;
-        if is_disputed && state.is_live() && theirs.state.is_live() {
+        let (state, epoch) = self.state_and_epoch(index);
+        let local_hash = self.table.record_hash(index);
+        let is_disputed =
+            remote.epoch == epoch && remote.word != local_hash && remote.word != 0 && local_hash != 0;
+        if is_disputed && state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
-            self.accuse(theirs.id, epoch);
-            return Weight::Same;
+            self.accuse(remote.id, epoch);
+            return EntryDiff::Same;
         }
-        if theirs.state == State::Left && from.id == Some(theirs.id) {
-            self.apply_left(theirs.id, theirs.epoch, theirs.id, None);
-            return Weight::Same;
+        if remote.state == State::Left && from.id == Some(remote.id) {
+            self.apply_left(remote.id, remote.epoch, remote.id, None);
+            return EntryDiff::Same;
         }
-        let is_unsaid = theirs.epoch == epoch && word == 0 && theirs.word != 0;
-        match (state.is_live(), theirs.state.is_live()) {
-            (true, true) if is_unsaid => Weight::Wanted,
-            (true, true) if theirs.epoch > epoch => Weight::Wanted,
-            (true, true) if theirs.epoch < epoch => Weight::Lacking(place),
-            (true, false) if theirs.epoch >= epoch => {
-                self.accuse(theirs.id, theirs.epoch);
-                Weight::Same
+        let is_record_missing = remote.epoch == epoch && local_hash == 0 && remote.word != 0;
+        match (state.is_live(), remote.state.is_live()) {
+            (true, true) if is_record_missing => EntryDiff::RemoteIsNewer,
+            (true, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
+            (true, true) if remote.epoch < epoch => EntryDiff::LocalIsNewer(index),
+            (true, false) if remote.epoch >= epoch => {
+                self.accuse(remote.id, remote.epoch);
+                EntryDiff::Same
             }
-            (true, false) => Weight::Lacking(place),
-            (false, true) if theirs.epoch > epoch => Weight::Wanted,
-            (false, true) => Weight::Accused(epoch),
-            (true, true) | (false, false) => Weight::Same,
+            (true, false) => EntryDiff::LocalIsNewer(index),
+            (false, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
+            (false, true) => EntryDiff::DeadHere(epoch),
+            (true, true) | (false, false) => EntryDiff::Same,
         }
     }
 
     /// Answers an exchange: applies the records and accusations of the other side, and returns the requested
     /// records.
-    pub(super) fn exchange(
+    pub(super) fn answer_exchange(
         &mut self,
         wanted: &[NodeId],
         cards: Vec<Card>,
         accused: Vec<(NodeId, Epoch)>,
         from: NodeId,
     ) -> Answer {
-        let theirs = self.apply_cards(cards, Some(from));
+        let dead_here = self.apply_cards(cards, Some(from));
         self.accuse_all(accused);
-        let places = wanted.iter().take(KNOWN_MAX * 2).filter_map(|id| self.table.find(*id));
-        let live = places.filter(|place| self.held(*place).0.is_live());
-        let cards = live.filter_map(|place| self.card_if_said(place)).collect();
-        Answer::Exchanged { cards, accused: theirs }
+        let indexes = wanted.iter().take(KNOWN_MAX * 2).filter_map(|id| self.table.find(*id));
+        let live = indexes.filter(|index| self.state_and_epoch(*index).0.is_live());
+        let cards = live.filter_map(|index| self.current_card(index)).collect();
+        Answer::Exchanged { cards, accused: dead_here }
     }
 
-    pub(super) fn exchanged(&mut self, from: Target, cards: Vec<Card>, accused: Vec<(NodeId, Epoch)>) {
-        self.sync_has_ended(from);
+    pub(super) fn handle_exchanged(&mut self, from: Target, cards: Vec<Card>, accused: Vec<(NodeId, Epoch)>) {
+        self.end_sync(from);
         self.apply_cards(cards, from.id);
         self.accuse_all(accused);
     }
 
     /// Applies records from another table. Returns the members that are considered dead here in spite of them.
     fn apply_cards(&mut self, cards: Vec<Card>, from: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
-        let is_news = cards.len() <= NEWS_MAX;
+        let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
         let mut dead = Vec::new();
         for card in cards.iter().take(KNOWN_MAX * 2) {
-            self.apply_card(card, from == Some(card.record.id), is_news);
-            if let Some(place) = self.table.find(card.record.id)
-                && let (State::Dead | State::Left, epoch) = self.held(place)
+            self.apply_card(card, from == Some(card.record.id), should_gossip);
+            if let Some(index) = self.table.find(card.record.id)
+                && let (State::Dead | State::Left, epoch) = self.state_and_epoch(index)
             {
                 dead.push((card.record.id, epoch));
             }
@@ -332,30 +336,30 @@ impl Swim {
     /// higher epoch.
     pub(super) fn accuse(&mut self, id: NodeId, epoch: Epoch) {
         if id == self.config.id {
-            self.accused(epoch, None, None);
+            self.handle_own_accusation(epoch, None, None);
             return;
         }
-        let Some(place) = self.table.find(id) else { return };
-        let (state, held) = self.held(place);
-        let is_plausible = epoch.is_plausible(true, Some(held), self.wall);
+        let Some(index) = self.table.find(id) else { return };
+        let (state, known_epoch) = self.state_and_epoch(index);
+        let is_plausible = epoch.is_plausible(true, Some(known_epoch), self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
-        } else if state.is_live() && epoch >= held && self.syncing.accused.len() < ACCUSED_MAX {
+        } else if state.is_live() && epoch >= known_epoch && self.syncing.accused.len() < ACCUSED_MAX {
             self.syncing.accused.push_back((id, epoch));
         }
     }
 
     /// Notifies some of the accused members. This happens together with gossip.
-    pub(super) fn tell_accused(&mut self) {
+    pub(super) fn notify_accused(&mut self) {
         let mut notified = 0;
-        while notified < NOTIFIED_AT_ONCE {
+        while notified < NOTIFIED_PER_INTERVAL_MAX {
             let Some((id, epoch)) = self.syncing.accused.pop_front() else { return };
-            let Some(place) = self.table.find(id) else { continue };
-            let (state, held) = self.held(place);
-            if !state.is_live() || held > epoch {
+            let Some(index) = self.table.find(id) else { continue };
+            let (state, known_epoch) = self.state_and_epoch(index);
+            if !state.is_live() || known_epoch > epoch {
                 continue;
             }
-            let to = self.target_at(place);
+            let to = self.target_at(index);
             self.stats.accusations_passed_on += 1;
             self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Accusation(epoch));
             self.syncing.notified.push_back((self.now + self.period().saturating_mul(2), id, epoch));
@@ -364,18 +368,18 @@ impl Swim {
     }
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
-    pub(super) fn doubt_accused(&mut self) {
-        let most = 3.max(self.table.size() / 20);
-        let mut doubted = 0;
-        while doubted < most
+    pub(super) fn suspect_unrefuted(&mut self) {
+        let limit = 3.max(self.table.size() / 20);
+        let mut suspected = 0;
+        while suspected < limit
             && let Some((_, id, epoch)) =
                 self.syncing.notified.pop_front_if(|(until, _, _)| *until <= self.now)
         {
-            let Some(place) = self.table.find(id) else { continue };
-            let (state, held) = self.held(place);
-            if state == State::Alive && held <= epoch {
+            let Some(index) = self.table.find(id) else { continue };
+            let (state, known_epoch) = self.state_and_epoch(index);
+            if state == State::Alive && known_epoch <= epoch {
                 self.apply_suspect(id, epoch, self.config.id, None);
-                doubted += 1;
+                suspected += 1;
             }
         }
     }
@@ -383,13 +387,13 @@ impl Swim {
 
 /// Result of comparing the entries for one member.
 #[derive(Clone, Deserialize, Serialize)]
-enum Weight {
+enum EntryDiff {
     /// Nothing has to be done.
     Same,
     /// The other side's record is newer.
-    Wanted,
+    RemoteIsNewer,
     /// The local record is newer.
-    Lacking(MemberIndex),
+    LocalIsNewer(MemberIndex),
     /// The member is alive for the other side, and dead here as of this epoch.
-    Accused(Epoch),
+    DeadHere(Epoch),
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::epoch::Epoch;
-use super::member::{Compact, Record};
+use super::member::{CompactAddress, Record};
 use crate::base::id::{ClusterName, NodeId};
 
 /// Protocol version (major, minor). Members with different major versions cannot communicate.
@@ -34,9 +34,9 @@ pub const METADATA_INLINE_MAX: usize = 64;
 pub(super) const UPDATES_MAX: usize = 128;
 
 const MAGIC: [u8; 2] = *b"Rv";
-const HEADER: usize = 50;
+const HEADER_BYTES: usize = 50;
 /// Offset of the kind in a datagram.
-const KIND_AT: usize = 8;
+const KIND_OFFSET: usize = 8;
 
 /// Returns the tag of a cluster, with which datagrams of other clusters are recognized.
 ///
@@ -95,7 +95,7 @@ impl Kind {
     /// Reads the kind from the header of a datagram, without validating the rest.
     #[must_use]
     pub fn of_datagram(bytes: &[u8]) -> Option<Kind> {
-        KINDS.get(usize::from(*bytes.get(KIND_AT)?)).copied()
+        KINDS.get(usize::from(*bytes.get(KIND_OFFSET)?)).copied()
     }
 
     /// Returns the number of this kind in a datagram.
@@ -191,8 +191,8 @@ impl<'a> Datagram<'a> {
     /// Parses a datagram, including all of its updates.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
         let mut reader = Reader(bytes);
-        let (header, is_current) = reader.header()?;
-        if !is_current && header.kind != Kind::VersionMismatch {
+        let (header, is_supported) = reader.header()?;
+        if !is_supported && header.kind != Kind::VersionMismatch {
             return Err(Malformed::Version);
         }
         let length = reader.byte()?;
@@ -206,14 +206,14 @@ impl<'a> Datagram<'a> {
     }
 
     /// Checks that the datagram contains no updates.
-    pub(super) fn is_bare(&self) -> bool {
+    pub(super) fn has_no_updates(&self) -> bool {
         self.updates.is_empty()
     }
 
     /// Returns the updates of known kinds, at most [`UPDATES_MAX`].
     pub(super) fn updates(&self) -> Updates<'a> {
         let generation = self.header.source_epoch.generation();
-        Updates { reader: Reader(self.updates), generation, left: UPDATES_MAX }
+        Updates { reader: Reader(self.updates), generation, remaining: UPDATES_MAX }
     }
 }
 
@@ -225,16 +225,16 @@ impl<'a> Datagram<'a> {
 pub(super) struct Updates<'a> {
     reader: Reader<'a>,
     generation: u32,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Updates<'a> {
     #[inline(always)]
     fn next_or_error(&mut self) -> Option<Result<Option<Update<'a>>, Malformed>> {
-        if self.reader.0.is_empty() || self.left == 0 {
+        if self.reader.0.is_empty() || self.remaining == 0 {
             return None;
         }
-        self.left -= 1;
+        self.remaining -= 1;
         Some(self.reader.next_update(self.generation))
     }
 }
@@ -314,7 +314,7 @@ impl<'a> Reader<'a> {
     fn address(&mut self, is_v6: bool) -> Result<SocketAddr, Malformed> {
         if is_v6 {
             let ip = self.array()?;
-            return Ok(Compact { ip, port: u16::from_le_bytes(self.array()?) }.socket());
+            return Ok(CompactAddress { ip, port: u16::from_le_bytes(self.array()?) }.to_socket_addr());
         }
         let ip: [u8; 4] = self.array()?;
         Ok(SocketAddr::from((ip, u16::from_le_bytes(self.array()?))))
@@ -325,8 +325,8 @@ impl<'a> Reader<'a> {
         if !self.0.starts_with(&MAGIC) {
             return Err(if self.0.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
         }
-        let whole: [u8; HEADER] = self.array()?;
-        let mut head = Reader(&whole[MAGIC.len()..]);
+        let header_bytes: [u8; HEADER_BYTES] = self.array()?;
+        let mut head = Reader(&header_bytes[MAGIC.len()..]);
         let [major, _minor] = head.array()?;
         let cluster = head.array()?;
         let kind = KINDS.get(usize::from(head.byte()?)).copied();
@@ -423,23 +423,23 @@ impl Writer {
     /// Begins a datagram of at most `budget` bytes in the buffer `bytes`, whose content is discarded.
     pub(super) fn begin(mut bytes: Vec<u8>, budget: usize, header: &Header, body: Body) -> Writer {
         bytes.clear();
-        bytes.resize(HEADER + 1, 0);
-        let head: &mut [u8; HEADER + 1] = bytes.first_chunk_mut().expect("it was just made so long");
+        bytes.resize(HEADER_BYTES + 1, 0);
+        let head: &mut [u8; HEADER_BYTES + 1] = bytes.first_chunk_mut().expect("it was just made so long");
         head[..2].copy_from_slice(&MAGIC);
         (head[2], head[3]) = VERSION;
         head[4..8].copy_from_slice(&header.cluster);
-        head[KIND_AT] = u8::try_from(header.kind.number()).expect("there are few kinds");
+        head[KIND_OFFSET] = u8::try_from(header.kind.number()).expect("there are few kinds");
         head[9] = u8::from(header.is_settled) | u8::from(header.is_overwhelmed) << 1;
         head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
         head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
         head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
         head[30..38].copy_from_slice(&header.destination.map_or(0, NodeId::value).to_le_bytes());
         head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
-        head[42..HEADER].copy_from_slice(&header.membership_hash.to_le_bytes());
+        head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
         let mut writer = Writer { bytes, budget, generation: header.source_epoch.generation(), updates: 0 };
         writer.body(body);
-        let length = writer.bytes.len() - HEADER - 1;
-        writer.bytes[HEADER] = u8::try_from(length).expect("a body is short");
+        let length = writer.bytes.len() - HEADER_BYTES - 1;
+        writer.bytes[HEADER_BYTES] = u8::try_from(length).expect("a body is short");
         writer
     }
 
@@ -535,7 +535,7 @@ impl Writer {
     }
 
     fn address(&mut self, address: SocketAddr) {
-        let compact = Compact::of(address);
+        let compact = CompactAddress::of(address);
         let ip = if address.is_ipv6() { &compact.ip[..] } else { &compact.ip[12..] };
         self.bytes.extend_from_slice(ip);
         self.bytes.extend_from_slice(&compact.port.to_le_bytes());

@@ -1,18 +1,18 @@
 //! Table of the known members, with about fifty bytes per member.
 //!
 //! Ten thousand simulated members that know each other hold a hundred million entries, so the data that a probe or an
-//! update accesses must be small and contiguous. Two entries share a cache line. Besides the entries, there are only an
-//! index (open addressing, 4 bytes per cell), the probe order, and the position of each member in that order. Not every
+//! update accesses must be small and contiguous. Two entries share a cache line. Besides the entries, there are only a
+//! hash table (open addressing, 4 bytes per cell), the probe order, and the position of each member in that order. Not every
 //! cluster uses IPv6, failure domains or metadata, so these are in a separate array that takes another 24 bytes per
 //! member.
 //!
 //! ```text
 //!   entries   [ own | … two in a cache line … ]     a `MemberIndex` is a position in this array
 //!   details   [ own | … ]                           empty until a member needs one
-//!   index     hash of the id ──► place              linear probing; the cells of a bucket are adjacent
-//!   live      [ not yet probed │ probed ]           places; also used for random choices
-//!   dead      [ … ]                                 places
-//!   positions for each place, its position in live or dead
+//!   cells     hash of the id ──► index              linear probing; the cells of a bucket are adjacent
+//!   live      [ not yet probed │ probed ]           indexes; also used for random choices
+//!   dead      [ … ]                                 indexes
+//!   positions for each index, its position in live or dead
 //! ```
 //!
 //! *Probe order* (SWIM §4.3): each step swaps a random member of the part that is not yet probed to the
@@ -34,7 +34,7 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
-use super::member::{Compact, Record, State};
+use super::member::{CompactAddress, Record, State};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
@@ -44,8 +44,8 @@ use crate::base::sorted_map::SortedMap;
 pub(super) const BUCKETS: usize = 256;
 const BUCKETS_LOG2: u32 = 8;
 /// Number of entries from which on the table keeps the hashes of its buckets.
-const LARGE: usize = 512;
-/// Number of cells of the smallest index. It is a power of two, like that of every index.
+const CACHE_BUCKETS_FROM: usize = 512;
+/// Number of cells of the smallest hash table. The number is always a power of two.
 const CELLS_MIN: usize = 16;
 
 /// Position of a member's entry in the table.
@@ -57,19 +57,19 @@ impl MemberIndex {
     /// itself.
     pub(super) const OWN: MemberIndex = MemberIndex(NonZeroU32::MIN);
 
-    fn new(index: usize) -> MemberIndex {
-        let number = u32::try_from(index + 1).expect("there are fewer than 2^32 members");
+    fn new(position: usize) -> MemberIndex {
+        let number = u32::try_from(position + 1).expect("there are fewer than 2^32 members");
         MemberIndex(NonZeroU32::new(number).expect("one more than an index"))
     }
 
     /// Returns the index of the entry, counted from 0.
-    pub(super) fn at(self) -> usize {
+    pub(super) fn as_usize(self) -> usize {
         to_usize(self.0.get() - 1)
     }
 
     #[cfg(test)]
-    pub(super) fn plus(self, places: u32) -> MemberIndex {
-        MemberIndex(self.0.saturating_add(places))
+    pub(super) fn plus(self, offset: u32) -> MemberIndex {
+        MemberIndex(self.0.saturating_add(offset))
     }
 }
 
@@ -93,8 +93,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn of(record: &Record, state: State, second: u32) -> Entry {
-        let address = Compact::of(record.address);
+    fn of(record: &Record, state: State, now_seconds: u32) -> Entry {
+        let address = CompactAddress::of(record.address);
         Entry {
             id: Some(record.id),
             epoch: record.epoch,
@@ -103,7 +103,7 @@ impl Entry {
             state,
             is_record_outdated: address.port == 0,
             boot: record.boot,
-            since: second,
+            since: now_seconds,
         }
     }
 
@@ -130,7 +130,7 @@ struct Details {
 
 impl Details {
     /// Details of a member with an IPv4 address, without a failure domain and without metadata.
-    const PLAIN: Details = Details {
+    const DEFAULT: Details = Details {
         network: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff],
         zone: 0,
         metadata_version: 0,
@@ -139,13 +139,13 @@ impl Details {
 
     fn of(record: &Record) -> Details {
         let mut network = [0; 12];
-        network.copy_from_slice(&Compact::of(record.address).ip[..12]);
+        network.copy_from_slice(&CompactAddress::of(record.address).ip[..12]);
         let Record { zone, metadata_version, metadata_hash, .. } = *record;
         Details { network, zone, metadata_version, metadata_hash }
     }
 }
 
-fn host_of(address: Compact) -> [u8; 4] {
+fn host_of(address: CompactAddress) -> [u8; 4] {
     let mut host = [0; 4];
     host.copy_from_slice(&address.ip[12..]);
     host
@@ -155,15 +155,15 @@ fn host_of(address: Compact) -> [u8; 4] {
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Table {
     entries: Vec<Entry>,
-    /// Details by place. Members beyond the end have [`Details::PLAIN`].
+    /// Details by index. Members beyond the end have [`Details::DEFAULT`].
     details: Vec<Details>,
     free: Vec<MemberIndex>,
-    index: Vec<Option<MemberIndex>>,
+    cells: Vec<Option<MemberIndex>>,
     live: Vec<MemberIndex>,
     /// Number of members at the front of `live` that are not yet probed in this round.
     unprobed: usize,
     dead: Vec<MemberIndex>,
-    /// Position of each member in `live` or `dead`, by place.
+    /// Position of each member in `live` or `dead`, by index.
     positions: Vec<u32>,
     /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
     zones: SortedMap<u16, usize>,
@@ -181,7 +181,7 @@ impl Table {
             entries: Vec::new(),
             details: Vec::new(),
             free: Vec::new(),
-            index: vec![None; CELLS_MIN],
+            cells: vec![None; CELLS_MIN],
             live: Vec::new(),
             unprobed: 0,
             dead: Vec::new(),
@@ -193,8 +193,8 @@ impl Table {
         };
         table.entries.push(Entry::of(own, State::Alive, 0));
         table.set_details(MemberIndex::OWN, Details::of(own));
-        table.enter(MemberIndex::OWN);
-        table.toggle(MemberIndex::OWN);
+        table.add_to_cells(MemberIndex::OWN);
+        table.toggle_in_hash(MemberIndex::OWN);
         table
     }
 
@@ -208,8 +208,8 @@ impl Table {
         self.entries.len() - self.free.len()
     }
 
-    /// Returns the number of places, including free ones.
-    pub(super) fn places(&self) -> usize {
+    /// Returns the number of entries, including free ones.
+    pub(super) fn index_bound(&self) -> usize {
         self.entries.len()
     }
 
@@ -221,11 +221,11 @@ impl Table {
         &self.dead
     }
 
-    /// Returns the place with this index, if it holds a live member other than this one.
-    pub(super) fn live_at(&self, index: usize) -> Option<MemberIndex> {
-        let place = MemberIndex::new(index);
-        let entry = self.entry(place);
-        (place != MemberIndex::OWN && entry.id.is_some() && entry.state.is_live()).then_some(place)
+    /// Returns the index of the entry at `position`, if it holds a live member other than this one.
+    pub(super) fn live_at(&self, position: usize) -> Option<MemberIndex> {
+        let index = MemberIndex::new(position);
+        let entry = self.entry(index);
+        (index != MemberIndex::OWN && entry.id.is_some() && entry.state.is_live()).then_some(index)
     }
 
     /// Returns the number of live members in a failure domain, without this one.
@@ -252,9 +252,9 @@ impl Table {
 
     fn compute_buckets(&self) -> Vec<u64> {
         let mut buckets = vec![0; BUCKETS];
-        for (index, entry) in self.entries.iter().enumerate() {
+        for (position, entry) in self.entries.iter().enumerate() {
             if let Some(id) = entry.id.filter(|_| entry.state.is_live()) {
-                buckets[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(index));
+                buckets[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(position));
             }
         }
         buckets
@@ -269,25 +269,25 @@ impl Table {
     pub(super) fn bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>()
             + self.details.capacity() * size_of::<Details>()
-            + (self.index.capacity() + self.live.capacity() + self.dead.capacity() + self.free.capacity())
+            + (self.cells.capacity() + self.live.capacity() + self.dead.capacity() + self.free.capacity())
                 * size_of::<MemberIndex>()
             + self.positions.capacity() * size_of::<u32>()
             + self.buckets.capacity() * size_of::<u64>()
     }
 
-    pub(super) fn entry(&self, place: MemberIndex) -> &Entry {
-        self.count();
-        &self.entries[place.at()]
+    pub(super) fn entry(&self, index: MemberIndex) -> &Entry {
+        self.count_access();
+        &self.entries[index.as_usize()]
     }
 
     /// Returns the last record that a member published.
-    pub(super) fn record(&self, place: MemberIndex) -> Record {
-        let entry = self.entry(place);
-        let details = self.details(place);
+    pub(super) fn record(&self, index: MemberIndex) -> Record {
+        let entry = self.entry(index);
+        let details = self.details(index);
         Record {
             id: entry.id(),
             epoch: entry.epoch,
-            address: self.compact_address(place).socket(),
+            address: self.compact_address(index).to_socket_addr(),
             boot: entry.boot,
             zone: details.zone,
             metadata_version: details.metadata_version,
@@ -296,30 +296,31 @@ impl Table {
     }
 
     /// Returns the address of a member.
-    pub(super) fn address(&self, place: MemberIndex) -> SocketAddr {
-        self.compact_address(place).socket()
+    pub(super) fn address(&self, index: MemberIndex) -> SocketAddr {
+        self.compact_address(index).to_socket_addr()
     }
 
     /// Returns the failure domain of a member.
-    pub(super) fn zone(&self, place: MemberIndex) -> u16 {
-        self.details(place).zone
+    pub(super) fn zone(&self, index: MemberIndex) -> u16 {
+        self.details(index).zone
     }
 
     /// Checks that `record` has the same boot number but another address, so that two processes share this ID.
-    pub(super) fn is_doubled_by(&self, place: MemberIndex, record: &Record) -> bool {
-        self.entry(place).boot == record.boot && self.compact_address(place) != Compact::of(record.address)
+    pub(super) fn conflicts_with(&self, index: MemberIndex, record: &Record) -> bool {
+        self.entry(index).boot == record.boot
+            && self.compact_address(index) != CompactAddress::of(record.address)
     }
 
     /// Returns a hash of the record that belongs to the current epoch; 0 if that record has not arrived.
     ///
     /// Members of different versions compare these hashes, so the computation never changes.
-    pub(super) fn word(&self, place: MemberIndex) -> u32 {
-        let entry = &self.entries[place.at()];
-        let details = self.details(place);
+    pub(super) fn record_hash(&self, index: MemberIndex) -> u32 {
+        let entry = &self.entries[index.as_usize()];
+        let details = self.details(index);
         if entry.is_record_outdated {
             return 0;
         }
-        let ip = self.compact_address(place).ip;
+        let ip = self.compact_address(index).ip;
         let [front, back] = [0, 8].map(|at| {
             let mut half = [0; 8];
             half.copy_from_slice(&ip[at..at + 8]);
@@ -332,12 +333,12 @@ impl Table {
     }
 
     pub(super) fn find(&self, id: NodeId) -> Option<MemberIndex> {
-        let mut cell = self.home(id);
-        while let Some(place) = self.index[cell] {
-            if self.entry(place).id == Some(id) {
-                return Some(place);
+        let mut cell = self.home_cell(id);
+        while let Some(index) = self.cells[cell] {
+            if self.entry(index).id == Some(id) {
+                return Some(index);
             }
-            cell = (cell + 1) & (self.index.len() - 1);
+            cell = (cell + 1) & (self.cells.len() - 1);
         }
         None
     }
@@ -347,139 +348,140 @@ impl Table {
         &mut self,
         record: &Record,
         state: State,
-        second: u32,
-        draws: &mut Stream,
+        now_seconds: u32,
+        rng: &mut Stream,
     ) -> MemberIndex {
         debug_assert!(self.find(record.id).is_none(), "node {} is in the table twice", record.id);
-        let entry = Entry::of(record, state, second);
-        let place = self.free.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
-        if place.at() == self.entries.len() {
-            if self.entries.len() == LARGE {
+        let entry = Entry::of(record, state, now_seconds);
+        let index = self.free.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
+        if index.as_usize() == self.entries.len() {
+            if self.entries.len() == CACHE_BUCKETS_FROM {
                 self.buckets = self.compute_buckets();
             }
             push(&mut self.entries, entry);
             push(&mut self.positions, 0);
         } else {
-            self.entries[place.at()] = entry;
+            self.entries[index.as_usize()] = entry;
         }
-        self.set_details(place, Details::of(record));
-        if self.len() * 5 > self.index.len() * 4 {
+        self.set_details(index, Details::of(record));
+        if self.len() * 5 > self.cells.len() * 4 {
             self.grow();
         } else {
-            self.enter(place);
+            self.add_to_cells(index);
         }
-        self.join_array(place, draws);
-        place
+        self.add_to_list(index, rng);
+        index
     }
 
     /// Changes the state and the epoch of a member.
     pub(super) fn set(
         &mut self,
-        place: MemberIndex,
+        index: MemberIndex,
         state: State,
         epoch: Epoch,
-        second: u32,
-        draws: &mut Stream,
+        now_seconds: u32,
+        rng: &mut Stream,
     ) {
-        let before = self.entry(place).state;
+        let before = self.entry(index).state;
         if before.is_live() {
-            self.toggle(place);
+            self.toggle_in_hash(index);
         }
-        let moves = before.is_live() != state.is_live();
-        if moves {
-            self.leave_array(place);
+        let changes_list = before.is_live() != state.is_live();
+        if changes_list {
+            self.remove_from_list(index);
         }
-        let entry = &mut self.entries[place.at()];
-        entry.is_record_outdated |= epoch > entry.epoch && place != MemberIndex::OWN;
+        let entry = &mut self.entries[index.as_usize()];
+        entry.is_record_outdated |= epoch > entry.epoch && index != MemberIndex::OWN;
         entry.state = state;
         entry.epoch = epoch;
         if before != state {
-            entry.since = second;
+            entry.since = now_seconds;
         }
-        if moves {
-            self.join_array(place, draws);
+        if changes_list {
+            self.add_to_list(index, rng);
         } else if state.is_live() {
-            self.toggle(place);
+            self.toggle_in_hash(index);
         }
     }
 
     /// Replaces the record of a member, and sets its state.
-    pub(super) fn renew(
+    pub(super) fn replace_record(
         &mut self,
-        place: MemberIndex,
+        index: MemberIndex,
         record: &Record,
         state: State,
-        second: u32,
-        draws: &mut Stream,
+        now_seconds: u32,
+        rng: &mut Stream,
     ) {
-        let before = self.entry(place).state;
-        let stays = before.is_live() == state.is_live();
+        let before = self.entry(index).state;
+        let keeps_list = before.is_live() == state.is_live();
         if before.is_live() {
-            self.toggle(place);
+            self.toggle_in_hash(index);
         }
-        if !stays {
-            self.leave_array(place);
+        if !keeps_list {
+            self.remove_from_list(index);
         }
-        let zone_before = self.zone(place);
-        self.set_details(place, Details::of(record));
-        let since = if before == state { self.entries[place.at()].since } else { second };
-        self.entries[place.at()] = Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
-        if !stays {
-            self.join_array(place, draws);
+        let zone_before = self.zone(index);
+        self.set_details(index, Details::of(record));
+        let since = if before == state { self.entries[index.as_usize()].since } else { now_seconds };
+        self.entries[index.as_usize()] =
+            Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
+        if !keeps_list {
+            self.add_to_list(index, rng);
         } else if state.is_live() {
-            self.toggle(place);
-            if place != MemberIndex::OWN && zone_before != record.zone {
-                self.leave_zone(zone_before);
-                self.join_zone(record.zone);
+            self.toggle_in_hash(index);
+            if index != MemberIndex::OWN && zone_before != record.zone {
+                self.remove_from_zone(zone_before);
+                self.add_to_zone(record.zone);
             }
         }
     }
 
     /// Removes a member that is not live. No update about it may be queued.
-    pub(super) fn remove(&mut self, place: MemberIndex) {
-        assert!(!self.entry(place).state.is_live(), "only the dead are forgotten");
-        self.leave_array(place);
-        self.leave_index(place);
-        self.entries[place.at()].id = None;
-        self.free.push(place);
+    pub(super) fn remove(&mut self, index: MemberIndex) {
+        assert!(!self.entry(index).state.is_live(), "only the dead are forgotten");
+        self.remove_from_list(index);
+        self.remove_from_cells(index);
+        self.entries[index.as_usize()].id = None;
+        self.free.push(index);
     }
 
     /// Returns the next member to probe. Each comes up once per round, in an order that is drawn step by step
     /// (SWIM §4.3).
-    pub(super) fn next_to_probe(&mut self, draws: &mut Stream) -> Option<MemberIndex> {
+    pub(super) fn next_to_probe(&mut self, rng: &mut Stream) -> Option<MemberIndex> {
         if self.live.is_empty() {
             return None;
         }
         if self.unprobed == 0 {
             self.unprobed = self.live.len();
         }
-        let chosen = draw(draws, self.unprobed);
+        let chosen = random_below(rng, self.unprobed);
         self.unprobed -= 1;
         self.swap_live(chosen, self.unprobed);
         Some(self.live[self.unprobed])
     }
 
     /// Returns a random live member.
-    pub(super) fn random_live(&self, draws: &mut Stream) -> Option<MemberIndex> {
-        (!self.live.is_empty()).then(|| self.live[draw(draws, self.live.len())])
+    pub(super) fn random_live(&self, rng: &mut Stream) -> Option<MemberIndex> {
+        (!self.live.is_empty()).then(|| self.live[random_below(rng, self.live.len())])
     }
 
     /// Returns a random member that is dead or has left.
-    pub(super) fn random_dead(&self, draws: &mut Stream) -> Option<MemberIndex> {
-        (!self.dead.is_empty()).then(|| self.dead[draw(draws, self.dead.len())])
+    pub(super) fn random_dead(&self, rng: &mut Stream) -> Option<MemberIndex> {
+        (!self.dead.is_empty()).then(|| self.dead[random_below(rng, self.dead.len())])
     }
 
     /// Returns all members in one bucket, including dead ones and this one.
     pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
-        // In a small index, several buckets share a cell.
-        let cells = self.index.len();
-        let start = bucket * cells / BUCKETS;
-        let end = ((bucket + 1) * cells).div_ceil(BUCKETS);
-        // The index cell of a member is its home cell or one after it, with no empty cell in between.
-        let behind = (end..start + self.index.len()).map(|cell| cell & (self.index.len() - 1));
-        let overflow = behind.map_while(|cell| self.index[cell]);
-        let inside = (start..end).filter_map(|cell| self.index[cell]);
-        inside.chain(overflow).filter(move |place| bucket_of(self.entry(*place).id()) == bucket)
+        // In a small hash table, several buckets share a cell.
+        let cell_count = self.cells.len();
+        let start = bucket * cell_count / BUCKETS;
+        let end = ((bucket + 1) * cell_count).div_ceil(BUCKETS);
+        // The cell of a member is its home cell or one after it, with no empty cell in between.
+        let following = (end..start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
+        let overflow = following.map_while(|cell| self.cells[cell]);
+        let inside = (start..end).filter_map(|cell| self.cells[cell]);
+        inside.chain(overflow).filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
     }
 
     /// Checks the invariants between the parts of the table.
@@ -492,93 +494,94 @@ impl Table {
         assert!(self.unprobed <= self.live.len());
         let mut hash = self.fingerprint(MemberIndex::OWN);
         for (array, is_live) in [(&self.live, true), (&self.dead, false)] {
-            for (position, place) in array.iter().enumerate() {
-                let entry = &self.entries[place.at()];
+            for (position, index) in array.iter().enumerate() {
+                let entry = &self.entries[index.as_usize()];
                 assert_eq!(entry.state.is_live(), is_live, "node {} is among the wrong ones", entry.id());
-                assert_eq!(self.position(*place), position);
-                assert_eq!(self.find(entry.id()), Some(*place));
-                hash ^= if is_live { self.fingerprint(*place) } else { 0 };
+                assert_eq!(self.position(*index), position);
+                assert_eq!(self.find(entry.id()), Some(*index));
+                hash ^= if is_live { self.fingerprint(*index) } else { 0 };
             }
         }
         assert_eq!(hash, self.hash, "the membership hash is that of the live members");
         if !self.buckets.is_empty() {
             assert_eq!(self.buckets, self.compute_buckets(), "the buckets make up the membership hash");
         }
-        let in_zones = self.live.iter().filter(|place| self.zone(**place) != 0).count();
+        let in_zones = self.live.iter().filter(|index| self.zone(**index) != 0).count();
         assert_eq!(in_zones, self.zones.values().sum::<usize>(), "each member is counted in its zone");
     }
 
-    fn count(&self) {
+    fn count_access(&self) {
         self.work.set(self.work.get() + 1);
     }
 
-    fn position(&self, place: MemberIndex) -> usize {
-        to_usize(self.positions[place.at()])
+    fn position(&self, index: MemberIndex) -> usize {
+        to_usize(self.positions[index.as_usize()])
     }
 
-    fn note_position(&mut self, place: MemberIndex, position: usize) {
-        self.count();
-        self.positions[place.at()] = u32::try_from(position).expect("there are fewer than 2^32 members");
+    fn set_position(&mut self, index: MemberIndex, position: usize) {
+        self.count_access();
+        self.positions[index.as_usize()] =
+            u32::try_from(position).expect("there are fewer than 2^32 members");
     }
 
     fn swap_live(&mut self, a: usize, b: usize) {
         self.live.swap(a, b);
         for position in [a, b] {
-            self.note_position(self.live[position], position);
+            self.set_position(self.live[position], position);
         }
     }
 
-    fn details(&self, place: MemberIndex) -> &Details {
-        self.details.get(place.at()).unwrap_or(&Details::PLAIN)
+    fn details(&self, index: MemberIndex) -> &Details {
+        self.details.get(index.as_usize()).unwrap_or(&Details::DEFAULT)
     }
 
-    fn set_details(&mut self, place: MemberIndex, details: Details) {
-        if self.details.len() <= place.at() {
-            if details == Details::PLAIN {
+    fn set_details(&mut self, index: MemberIndex, details: Details) {
+        if self.details.len() <= index.as_usize() {
+            if details == Details::DEFAULT {
                 return;
             }
             self.details.reserve_exact(self.entries.capacity() - self.details.len());
-            self.details.resize(place.at() + 1, Details::PLAIN);
+            self.details.resize(index.as_usize() + 1, Details::DEFAULT);
         }
-        self.details[place.at()] = details;
+        self.details[index.as_usize()] = details;
     }
 
-    fn compact_address(&self, place: MemberIndex) -> Compact {
-        let entry = &self.entries[place.at()];
+    fn compact_address(&self, index: MemberIndex) -> CompactAddress {
+        let entry = &self.entries[index.as_usize()];
         let mut ip = [0; 16];
-        ip[..12].copy_from_slice(&self.details(place).network);
+        ip[..12].copy_from_slice(&self.details(index).network);
         ip[12..].copy_from_slice(&entry.host);
-        Compact { ip, port: entry.port }
+        CompactAddress { ip, port: entry.port }
     }
 
     /// Adds a member to `live`, at a random position in the probe order, or to `dead`.
-    fn join_array(&mut self, place: MemberIndex, draws: &mut Stream) {
-        if !self.entry(place).state.is_live() {
-            self.note_position(place, self.dead.len());
-            push(&mut self.dead, place);
+    fn add_to_list(&mut self, index: MemberIndex, rng: &mut Stream) {
+        if !self.entry(index).state.is_live() {
+            self.set_position(index, self.dead.len());
+            push(&mut self.dead, index);
             return;
         }
-        push(&mut self.live, place);
+        push(&mut self.live, index);
         let last = self.live.len() - 1;
-        self.note_position(place, last);
-        if draw(draws, self.live.len()) <= self.unprobed {
+        self.set_position(index, last);
+        if random_below(rng, self.live.len()) <= self.unprobed {
             self.swap_live(last, self.unprobed);
             self.unprobed += 1;
         }
-        self.toggle(place);
-        self.join_zone(self.zone(place));
+        self.toggle_in_hash(index);
+        self.add_to_zone(self.zone(index));
     }
 
-    fn leave_array(&mut self, place: MemberIndex) {
-        let mut position = self.position(place);
-        if !self.entry(place).state.is_live() {
+    fn remove_from_list(&mut self, index: MemberIndex) {
+        let mut position = self.position(index);
+        if !self.entry(index).state.is_live() {
             self.dead.swap_remove(position);
             if let Some(moved) = self.dead.get(position).copied() {
-                self.note_position(moved, position);
+                self.set_position(moved, position);
             }
             return;
         }
-        self.leave_zone(self.zone(place));
+        self.remove_from_zone(self.zone(index));
         if position < self.unprobed {
             self.unprobed -= 1;
             self.swap_live(position, self.unprobed);
@@ -588,13 +591,13 @@ impl Table {
         self.live.pop();
     }
 
-    fn join_zone(&mut self, zone: u16) {
+    fn add_to_zone(&mut self, zone: u16) {
         if zone != 0 {
             *self.zones.entry(zone).or_default() += 1;
         }
     }
 
-    fn leave_zone(&mut self, zone: u16) {
+    fn remove_from_zone(&mut self, zone: u16) {
         if let Some(size) = self.zones.get_mut(&zone) {
             *size -= 1;
             if *size == 0 {
@@ -603,61 +606,61 @@ impl Table {
         }
     }
 
-    fn fingerprint(&self, place: MemberIndex) -> u64 {
-        let entry = &self.entries[place.at()];
+    fn fingerprint(&self, index: MemberIndex) -> u64 {
+        let entry = &self.entries[index.as_usize()];
         let version = entry.id().value() ^ entry.epoch.value().rotate_left(17);
-        mix(mix(version) ^ u64::from(self.word(place)))
+        mix(mix(version) ^ u64::from(self.record_hash(index)))
     }
 
     /// Adds a member to the membership hash, or removes it.
-    fn toggle(&mut self, place: MemberIndex) {
-        let fingerprint = self.fingerprint(place);
+    fn toggle_in_hash(&mut self, index: MemberIndex) {
+        let fingerprint = self.fingerprint(index);
         self.hash ^= fingerprint;
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(self.entries[place.at()].id())) {
+        if let Some(bucket) = self.buckets.get_mut(bucket_of(self.entries[index.as_usize()].id())) {
             *bucket ^= fingerprint;
         }
     }
 
     /// Returns the home cell of a member, where a search begins. It is given by the top bits of the hash, so
     /// that the cells of a bucket are adjacent.
-    fn home(&self, id: NodeId) -> usize {
-        home(id, self.index.len())
+    fn home_cell(&self, id: NodeId) -> usize {
+        home_cell(id, self.cells.len())
     }
 
-    fn enter(&mut self, place: MemberIndex) {
-        let mut cell = self.home(self.entries[place.at()].id());
-        while self.index[cell].is_some() {
-            cell = (cell + 1) & (self.index.len() - 1);
+    fn add_to_cells(&mut self, index: MemberIndex) {
+        let mut cell = self.home_cell(self.entries[index.as_usize()].id());
+        while self.cells[cell].is_some() {
+            cell = (cell + 1) & (self.cells.len() - 1);
         }
-        self.index[cell] = Some(place);
+        self.cells[cell] = Some(index);
     }
 
-    /// Removes a member from the index, and closes the gap, so that a search can stop at the first empty cell.
-    fn leave_index(&mut self, place: MemberIndex) {
-        let mask = self.index.len() - 1;
-        let mut gap = self.home(self.entries[place.at()].id());
-        while self.index[gap] != Some(place) {
+    /// Removes a member from the hash table, and closes the gap, so that a search can stop at the first empty cell.
+    fn remove_from_cells(&mut self, index: MemberIndex) {
+        let mask = self.cells.len() - 1;
+        let mut gap = self.home_cell(self.entries[index.as_usize()].id());
+        while self.cells[gap] != Some(index) {
             gap = (gap + 1) & mask;
         }
         let mut cell = gap;
         loop {
             cell = (cell + 1) & mask;
-            let Some(next) = self.index[cell] else { break };
-            let home = self.home(self.entries[next.at()].id());
+            let Some(next) = self.cells[cell] else { break };
+            let home_cell = self.home_cell(self.entries[next.as_usize()].id());
             // The member may move into the gap if the gap is not before its home cell, in cyclic order.
-            if (cell.wrapping_sub(home) & mask) >= (cell.wrapping_sub(gap) & mask) {
-                self.index[gap] = Some(next);
+            if (cell.wrapping_sub(home_cell) & mask) >= (cell.wrapping_sub(gap) & mask) {
+                self.cells[gap] = Some(next);
                 gap = cell;
             }
         }
-        self.index[gap] = None;
+        self.cells[gap] = None;
     }
 
     fn grow(&mut self) {
-        self.index = vec![None; self.index.len() * 2];
-        for index in 0..self.entries.len() {
-            if self.entries[index].id.is_some() {
-                self.enter(MemberIndex::new(index));
+        self.cells = vec![None; self.cells.len() * 2];
+        for position in 0..self.entries.len() {
+            if self.entries[position].id.is_some() {
+                self.add_to_cells(MemberIndex::new(position));
             }
         }
     }
@@ -670,17 +673,17 @@ fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-fn home(id: NodeId, cells: usize) -> usize {
-    to_usize(mix(id.value()) >> (64 - cells.ilog2()))
+fn home_cell(id: NodeId, cell_count: usize) -> usize {
+    to_usize(mix(id.value()) >> (64 - cell_count.ilog2()))
 }
 
 fn bucket_of(id: NodeId) -> usize {
     to_usize(mix(id.value()) >> (64 - BUCKETS_LOG2))
 }
 
-fn draw(draws: &mut Stream, bound: usize) -> usize {
+fn random_below(rng: &mut Stream, bound: usize) -> usize {
     let bound = to_u64(bound);
-    to_usize(draws.below(bound))
+    to_usize(rng.below(bound))
 }
 
 /// Appends a value. A full array grows by an eighth, because doubling could waste half of the table's memory.

@@ -45,56 +45,56 @@ fn record_hash_is_stable_across_versions() {
 
 #[test]
 fn a_record_is_returned_as_it_was_stored() {
-    let mut draws = Seed::new(1).stream("probe", 0);
+    let mut rng = Seed::new(1).stream("probe", 0);
     let mut table = Table::new(&record(1, 1));
-    let places = [2, 3].map(|id| table.insert(&record(id, 1), State::Alive, 0, &mut draws));
+    let places = [2, 3].map(|id| table.insert(&record(id, 1), State::Alive, 0, &mut rng));
     assert!(table.details.is_empty(), "members without details take no memory for them");
-    let last = table.insert(&detailed(4), State::Alive, 0, &mut draws);
+    let last = table.insert(&detailed(4), State::Alive, 0, &mut rng);
     assert_eq!((table.record(last), table.zone_size(9), table.zone_size(0)), (detailed(4), 1, 2));
-    assert_eq!(places.map(|place| table.record(place)), [record(2, 1), record(3, 1)]);
-    table.renew(last, &record(4, 2), State::Alive, 0, &mut draws);
+    assert_eq!(places.map(|index| table.record(index)), [record(2, 1), record(3, 1)]);
+    table.replace_record(last, &record(4, 2), State::Alive, 0, &mut rng);
     assert_eq!((table.record(last), table.zone_size(9), table.zone_size(0)), (record(4, 2), 0, 3));
-    table.set(last, State::Dead, Epoch::new(2), 0, &mut draws);
+    table.set(last, State::Dead, Epoch::new(2), 0, &mut rng);
     table.remove(last);
-    assert_eq!(table.insert(&detailed(5), State::Alive, 0, &mut draws), last, "a free entry is used again");
+    assert_eq!(table.insert(&detailed(5), State::Alive, 0, &mut rng), last, "a free entry is used again");
     assert_eq!(table.record(last), detailed(5));
     table.assert_invariants();
 }
 
 #[test]
 fn each_member_is_probed_once_per_round_and_new_ones_within_two() {
-    let mut draws = Seed::new(1).stream("probe", 0);
+    let mut rng = Seed::new(1).stream("probe", 0);
     let mut table = Table::new(&record(1, 1));
     for id in 2..=20 {
-        table.insert(&record(id, 1), State::Alive, 0, &mut draws);
+        table.insert(&record(id, 1), State::Alive, 0, &mut rng);
     }
     while table.unprobed != 0 {
-        table.next_to_probe(&mut draws);
+        table.next_to_probe(&mut rng);
     }
     for _ in 0..5 {
-        let mut round: Vec<MemberIndex> = (0..19).filter_map(|_| table.next_to_probe(&mut draws)).collect();
+        let mut round: Vec<MemberIndex> = (0..19).filter_map(|_| table.next_to_probe(&mut rng)).collect();
         round.sort();
         round.dedup();
         assert_eq!(round.len(), 19);
     }
-    let newcomer = table.insert(&record(99, 1), State::Alive, 0, &mut draws);
-    let found = (0..39).position(|_| table.next_to_probe(&mut draws) == Some(newcomer));
+    let newcomer = table.insert(&record(99, 1), State::Alive, 0, &mut rng);
+    let found = (0..39).position(|_| table.next_to_probe(&mut rng) == Some(newcomer));
     assert!(found.is_some(), "a bound of 2n - 1");
 }
 
 #[test]
 fn equal_tables_have_equal_hashes_and_others_differ_in_their_bucket() {
-    let mut draws = Seed::new(1).stream("probe", 0);
+    let mut rng = Seed::new(1).stream("probe", 0);
     let mut tables: Vec<Table> = (0..2).map(|_| Table::new(&record(1, 1))).collect();
     for id in 2..100 {
-        tables[0].insert(&record(id, 1), State::Alive, 0, &mut draws);
-        tables[1].insert(&record(101 - id, 1), State::Alive, 0, &mut draws);
+        tables[0].insert(&record(id, 1), State::Alive, 0, &mut rng);
+        tables[1].insert(&record(101 - id, 1), State::Alive, 0, &mut rng);
     }
     assert_eq!(tables[0].hash(), tables[1].hash());
-    let place = tables[0].find(NodeId::new(50).unwrap()).unwrap();
-    tables[0].set(place, State::Suspect, Epoch::new(1), 0, &mut draws);
+    let index = tables[0].find(NodeId::new(50).unwrap()).unwrap();
+    tables[0].set(index, State::Suspect, Epoch::new(1), 0, &mut rng);
     assert_eq!(tables[0].hash(), tables[1].hash(), "a suspect is a member");
-    tables[0].set(place, State::Dead, Epoch::new(1), 0, &mut draws);
+    tables[0].set(index, State::Dead, Epoch::new(1), 0, &mut rng);
     assert_ne!(tables[0].hash(), tables[1].hash());
     let differing = (0..BUCKETS).filter(|i| tables[0].buckets()[*i] != tables[1].buckets()[*i]).count();
     assert_eq!(differing, 1);
@@ -105,22 +105,22 @@ proptest! {
 
     #[test]
     fn table_invariants_hold_after_any_changes(steps in prop::collection::vec((2_u64..60, 0..6_u8), 1..400)) {
-        let mut draws = Seed::new(3).stream("probe", 0);
+        let mut rng = Seed::new(3).stream("probe", 0);
         let mut table = Table::new(&record(1, 1));
         let mut model: BTreeMap<u64, State> = BTreeMap::new();
         for (number, (id, action)) in (2..).zip(steps) {
             let found = table.find(NodeId::new(id).unwrap());
-            prop_assert_eq!(found.map(|place| table.entry(place).state), model.get(&id).copied());
+            prop_assert_eq!(found.map(|index| table.entry(index).state), model.get(&id).copied());
             let epoch = Epoch::new(number);
             match (found, action) {
-                (None, _) => { table.insert(&record(id, number), State::Alive, 0, &mut draws); model.insert(id, State::Alive); }
-                (Some(place), 0) => { table.set(place, State::Dead, epoch, 0, &mut draws); model.insert(id, State::Dead); }
-                (Some(place), 1) => { table.renew(place, &record(id, number), State::Alive, 0, &mut draws); model.insert(id, State::Alive); }
-            (Some(place), 4) => { table.renew(place, &Record { zone: 1, ..record(id, number) }, State::Suspect, 0, &mut draws); model.insert(id, State::Suspect); }
-            (Some(place), 5) => { table.renew(place, &Record { zone: 2, ..record(id, number) }, State::Dead, 0, &mut draws); model.insert(id, State::Dead); }
-                (Some(place), 2) => { table.set(place, State::Suspect, epoch, 0, &mut draws); model.insert(id, State::Suspect); }
-                (Some(place), _) if !model[&id].is_live() => { table.remove(place); model.remove(&id); }
-                (Some(_), _) => { table.next_to_probe(&mut draws); }
+                (None, _) => { table.insert(&record(id, number), State::Alive, 0, &mut rng); model.insert(id, State::Alive); }
+                (Some(index), 0) => { table.set(index, State::Dead, epoch, 0, &mut rng); model.insert(id, State::Dead); }
+                (Some(index), 1) => { table.replace_record(index, &record(id, number), State::Alive, 0, &mut rng); model.insert(id, State::Alive); }
+            (Some(index), 4) => { table.replace_record(index, &Record { zone: 1, ..record(id, number) }, State::Suspect, 0, &mut rng); model.insert(id, State::Suspect); }
+            (Some(index), 5) => { table.replace_record(index, &Record { zone: 2, ..record(id, number) }, State::Dead, 0, &mut rng); model.insert(id, State::Dead); }
+                (Some(index), 2) => { table.set(index, State::Suspect, epoch, 0, &mut rng); model.insert(id, State::Suspect); }
+                (Some(index), _) if !model[&id].is_live() => { table.remove(index); model.remove(&id); }
+                (Some(_), _) => { table.next_to_probe(&mut rng); }
             }
             table.assert_invariants();
         }

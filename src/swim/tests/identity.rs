@@ -45,8 +45,8 @@ fn talk(members: &mut [Swim], millis: Range<u64>) -> Vec<(usize, Event)> {
                     Some(_) | None => members[turn].handle(now, Input::Unanswered { call }),
                 },
                 Output::Answer { call, answer } => {
-                    let (asker, call) = asked[to_usize(call.0) - 1];
-                    members[asker].handle(now, Input::Answered { call, from, answer });
+                    let (requester, call) = asked[to_usize(call.0) - 1];
+                    members[requester].handle(now, Input::Answered { call, from, answer });
                 }
             }
         }

@@ -578,7 +578,7 @@ fn a_member_takes_about_fifty_bytes() {
 #[test]
 fn unlimited_durations_do_not_overflow() {
     let forever = Timing { suspicion_min: Some(Duration::MAX), sync_interval: Duration::MAX, ..Timing::LAN };
-    assert_eq!(forever.sync_every(1000), Duration::MAX);
+    assert_eq!(forever.scaled_sync_interval(1000), Duration::MAX);
     for timing in [forever, Timing { recently_dead: Duration::MAX, ..Timing::LAN }] {
         let mut swim = started(Config { timing, ..config() }, 3);
         for _ in 0..500 {
@@ -595,7 +595,7 @@ fn pong_of_another_member_does_not_end_a_probe() {
     pass(&mut swim, 1_000);
     let sequence = swim.probing.current.as_ref().unwrap().sequence;
     for (from, saved) in [(3, 0), (2, 1)] {
-        swim.ponged(node(from), sequence);
+        swim.handle_pong(node(from), sequence);
         assert_eq!(swim.stats().probes_saved, saved);
     }
 }
@@ -608,7 +608,7 @@ fn probe_of_a_forgotten_member_ends_without_a_suspicion_if_its_address_is_reused
     probe.id = node(9);
     let successor = probe.to;
     let sequence = probe.sequence;
-    swim.met_another_member(successor, sequence);
+    swim.handle_wrong_node(successor, sequence);
     assert!(swim.probing.current.is_none());
     assert_eq!([state(&swim, 2), state(&swim, 9)], [Some(State::Alive), None]);
 }
@@ -619,9 +619,9 @@ fn comparison_that_cannot_send_its_exchange_frees_only_its_own_slot() {
     let [peer, other] = [2, 3].map(|id| swim.target_of(node(id)).unwrap());
     swim.compare_tables(peer);
     while swim.ask(other, state::Purpose::Ping { sequence: 0 }, Question::Ping) {}
-    for (from, under_way) in [(other, 1), (peer, 0)] {
+    for (from, in_progress) in [(other, 1), (peer, 0)] {
         swim.differ(from, (0..=u8::MAX).collect(), Vec::new());
-        assert_eq!(swim.syncing.under_way.len(), under_way);
+        assert_eq!(swim.syncing.in_progress.len(), in_progress);
     }
 }
 
