@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::Context;
+use super::reports::FitnessReport;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::Unfitness;
@@ -16,19 +17,20 @@ const UNKNOWN_FACTOR: u32 = 2;
 impl Context {
     /// Returns the fitness of a member. One of an earlier release shows only that it is behind, or fetches its state.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
-        if let Some((fitness, _)) = self.reports.latest.get(&node) {
-            return *fitness;
+        let report = self.reports.peers.get(&node).copied().unwrap_or_default();
+        if let Some(FitnessReport { fitness, .. }) = report.fitness {
+            return fitness;
         }
-        let lag =
-            if self.reports.behind.contains_key(&node) { self.election_timeout() } else { Duration::ZERO };
-        let obstacle = self.reports.fetching.contains_key(&node).then_some(Unfitness::LacksState);
+        let lag = if report.behind_until.is_some() { self.election_timeout() } else { Duration::ZERO };
+        let obstacle = report.fetching_until.is_some().then_some(Unfitness::LacksState);
         Fitness { obstacle, lag, last_delay: self.election_timeout() * UNKNOWN_FACTOR, ..Fitness::default() }
     }
 
     /// Returns whether a member has reported its fitness within the interval of the reports.
     pub(in crate::node) fn has_just_reported(&self, node: NodeId) -> bool {
         let interval = self.config.timing.election_timeout.start;
-        self.reports.latest.get(&node).is_some_and(|(_, until)| *until + interval >= self.report_expiry())
+        let latest = self.reports.peers.get(&node).and_then(|report| report.fitness);
+        latest.is_some_and(|latest| latest.expires_at + interval >= self.report_expiry())
     }
 
     /// Returns whether a member lacks its state. It then votes, but acknowledges no entry and cannot lead.
@@ -60,39 +62,46 @@ impl Context {
             self.fitness_of(node).obstacle == Some(Unfitness::DiskFull)
                 && self.membership().is_some_and(|members| members.is_voter(node))
         };
-        let reported = self.reports.command_limits.iter().filter(|(node, _)| counts(**node));
-        reported.map(|(_, limit)| *limit).chain(self.database.resources.command_limit).min()
+        let reports = self.reports.peers.iter().filter(|(node, _)| counts(**node));
+        let limits = reports.filter_map(|(_, report)| report.fitness?.command_limit);
+        limits.chain(self.database.resources.command_limit).min()
     }
 
+    /// Records the limit that follows a report of the fitness. Without such a report, it is ignored.
     pub(in crate::node) fn note_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
-        match limit {
-            Some(limit) if self.reports.latest.contains_key(&node) => {
-                self.reports.command_limits.insert(node, limit)
-            }
-            _ => self.reports.command_limits.remove(&node),
-        };
+        if let Some(report) = self.reports.peers.get_mut(&node)
+            && let Some(latest) = &mut report.fitness
+        {
+            latest.command_limit = limit;
+        }
     }
 
-    /// Notes that a member has asked for a piece of the state.
+    /// Records that a member has requested a chunk of the state.
     pub(in crate::node) fn note_fetch(&mut self, node: NodeId) {
-        self.reports.fetching.insert(node, self.report_expiry());
+        let expires_at = self.report_expiry();
+        self.reports.peers.entry(node).or_default().fetching_until = Some(expires_at);
     }
 
     pub(in crate::node) fn note_fitness(&mut self, node: NodeId, fitness: Fitness) {
-        if let Some(until) = self.report_counts_until(node) {
-            self.reports.latest.insert(node, (fitness, until));
+        if !self.is_member(node) {
+            return;
         }
+        let expires_at = self.report_expiry();
+        let report = self.reports.peers.entry(node).or_default();
+        let command_limit = report.fitness.and_then(|previous| previous.command_limit);
+        report.fitness = Some(FitnessReport { fitness, expires_at, command_limit });
     }
 
-    /// Notes that the state machine of a follower is behind.
-    pub(in crate::node) fn note_lag(&mut self, node: NodeId) {
-        if let Some(until) = self.report_counts_until(node) {
-            self.reports.behind.insert(node, until);
+    /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
+    pub(in crate::node) fn note_behind(&mut self, node: NodeId) {
+        if self.membership().is_some_and(|members| members.is_voter(node)) {
+            let expires_at = self.now + self.election_timeout() / 2;
+            self.reports.peers.entry(node).or_default().throttles_until = Some(expires_at);
         }
-    }
-
-    fn report_counts_until(&self, node: NodeId) -> Option<Instant> {
-        self.is_member(node).then(|| self.report_expiry())
+        if self.is_member(node) {
+            let expires_at = self.report_expiry();
+            self.reports.peers.entry(node).or_default().behind_until = Some(expires_at);
+        }
     }
 
     fn report_expiry(&self) -> Instant {

@@ -1,4 +1,4 @@
-//! The latest [`Fitness`] of each member.
+//! What each member has reported about its [`Fitness`], its state machine and its disk.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,23 +10,65 @@ use crate::node::protocol::fitness::Fitness;
 /// What this node knows about the candidates for the leadership.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reports {
-    /// Each report, with the time until which it counts.
-    pub(super) latest: SortedMap<NodeId, (Fitness, Instant)>,
-    /// Time until which the state machine of each member counts as behind, if the member sends no report.
-    pub(super) behind: SortedMap<NodeId, Instant>,
-    /// Time until which such a member counts as lacking its state, because it has asked for a piece.
-    pub(super) fetching: SortedMap<NodeId, Instant>,
-    /// Length of the longest command that each member accepts. It counts while the member reports a full disk.
-    pub(super) command_limits: SortedMap<NodeId, u64>,
+    pub(super) peers: SortedMap<NodeId, PeerReport>,
     /// Commit index at the last review of the leadership. A follower that has it is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }
 
+/// The reports of one member. Each field has a lifetime of its own.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(super) struct PeerReport {
+    pub(super) fitness: Option<FitnessReport>,
+    /// Time until which the member's state machine counts as behind, if the member reports no fitness.
+    pub(super) behind_until: Option<Instant>,
+    /// Time until which the same message of a voter counts for the throttle. It is earlier, so that commands resume soon.
+    pub(super) throttles_until: Option<Instant>,
+    /// Time until which a member that reports no fitness counts as lacking its state, because it has requested a chunk.
+    pub(super) fetching_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct FitnessReport {
+    pub(super) fitness: Fitness,
+    pub(super) expires_at: Instant,
+    /// Length of the longest command that the member accepts. It counts while the member reports a full disk.
+    pub(super) command_limit: Option<u64>,
+}
+
 impl Reports {
-    pub(in crate::node) fn forget_expired(&mut self, now: Instant) {
-        self.latest.retain(|_, (_, until)| now < *until);
-        self.command_limits.retain(|node, _| self.latest.contains_key(node));
-        self.behind.retain(|_, until| now < *until);
-        self.fetching.retain(|_, until| now < *until);
+    /// Returns whether a voter has just reported that its state machine is behind.
+    pub(in crate::node) fn is_throttling(&self, node: NodeId, now: Instant) -> bool {
+        let until = self.peers.get(&node).and_then(|report| report.throttles_until);
+        until.is_some_and(|until| now < until)
+    }
+
+    /// Returns the time at which the next such report expires, if there is one.
+    pub(in crate::node) fn next_throttling_expiry(&self) -> Option<Instant> {
+        self.peers.values().filter_map(|report| report.throttles_until).min()
+    }
+
+    pub(in crate::node) fn expire_throttling(&mut self, now: Instant) {
+        for report in self.peers.values_mut() {
+            report.throttles_until.take_if(|until| *until <= now);
+        }
+    }
+
+    /// Forgets the expired reports that determine the fitness of a member.
+    pub(in crate::node) fn expire_fitness(&mut self, now: Instant) {
+        for report in self.peers.values_mut() {
+            report.fitness.take_if(|fitness| fitness.expires_at <= now);
+            report.behind_until.take_if(|until| *until <= now);
+            report.fetching_until.take_if(|until| *until <= now);
+        }
+        self.peers.retain(|_, report| !report.is_empty());
+    }
+}
+
+impl PeerReport {
+    fn is_empty(&self) -> bool {
+        matches!(
+            self,
+            PeerReport { fitness: None, behind_until: None, throttles_until: None, fetching_until: None }
+        )
     }
 }

@@ -211,12 +211,12 @@ impl Proposals {
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let queued = self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due));
-        queued.into_iter().chain(self.throttle.deadline()).chain(self.awaits_until).min()
+        queued.into_iter().chain(self.throttle.deadline(cx)).chain(self.awaits_until).min()
     }
 
     /// The drain after the timeout proposes the commands that are due.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        self.throttle.forget_reports(cx.now);
+        cx.reports.expire_throttling(cx.now);
         if self.awaits_until.take_if(|until| *until <= cx.now).is_some() && !cx.leads() {
             self.give_up_uncertain(cx);
         }

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{NodeId, RequestId};
+use crate::base::id::RequestId;
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -46,8 +46,6 @@ pub(in crate::node) struct Throttle {
     window: Option<usize>,
     /// Recent time of the state machine, and the commands that it has applied in it, in 1/16. Both decay.
     spent: (Duration, u32),
-    /// Followers whose state machines are behind, and the time until which that counts.
-    behind: SortedMap<NodeId, Instant>,
 }
 
 impl Throttle {
@@ -82,28 +80,10 @@ impl Throttle {
         self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(most).max(WINDOW_MIN));
     }
 
-    /// Notes the report of a follower, which repeats it while it is behind.
-    pub(in crate::node) fn note_behind(&mut self, cx: &Context, node: NodeId) {
-        if cx.membership().is_some_and(|members| members.is_voter(node)) {
-            self.behind.insert(node, cx.now + cx.election_timeout() / 2);
-        }
-    }
-
-    fn is_behind(&self, cx: &Context, node: NodeId) -> bool {
-        self.behind.get(&node).is_some_and(|until| cx.now < *until) || cx.is_fetching(node)
-    }
-
-    /// Checks that a majority keeps up, so that the next leader need not be behind.
-    fn majority_keeps_up(&self, cx: &Context) -> bool {
-        let Some(voters) = cx.membership().map(|members| members.voters()) else { return true };
-        (self.behind.is_empty() && !cx.is_on_disk)
-            || voters.iter().filter(|node| self.is_behind(cx, **node)).count() * 2 < voters.len()
-    }
-
     /// Takes the next command, if the window has room for it beside the `timers` under way.
     pub(super) fn release(&mut self, cx: &Context, timers: u32) -> Option<(RequestId, Submitted)> {
         let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
-        let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
+        let is_open = is_open && !self.held.is_empty() && majority_keeps_up(cx);
         let is_open = is_open && self.has_room_after_timers(cx, timers);
         let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
         let cost = cx.database.cost(submitted.proposal.length());
@@ -115,7 +95,7 @@ impl Throttle {
     /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
     /// only while a majority keeps up.
     pub(in crate::node) fn is_turn_of_timer(&self, cx: &Context, due_since: Instant) -> bool {
-        self.held.front().is_none_or(|(since, ..)| *since > due_since) && self.majority_keeps_up(cx)
+        self.held.front().is_none_or(|(since, ..)| *since > due_since) && majority_keeps_up(cx)
     }
 
     /// Returns whether a database has room for one more call after so many timers, beside the commands under way.
@@ -133,12 +113,20 @@ impl Throttle {
     }
 
     /// Returns the time at which a command is rejected, or a report expires.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
         let rejects_at = self.held.front().map(|(since, ..)| *since + WAIT_MAX);
-        self.behind.values().copied().chain(rejects_at).min()
+        rejects_at.into_iter().chain(cx.reports.next_throttling_expiry()).min()
     }
+}
 
-    pub(super) fn forget_reports(&mut self, now: Instant) {
-        self.behind.retain(|_, until| now < *until);
+/// Checks that a majority keeps up, so that the next leader need not be behind.
+fn majority_keeps_up(cx: &Context) -> bool {
+    let Some(members) = cx.membership() else { return true };
+    if !cx.is_on_disk && cx.reports.next_throttling_expiry().is_none() {
+        return true;
     }
+    let voters = members.voters();
+    let behind =
+        voters.iter().filter(|node| cx.reports.is_throttling(**node, cx.now) || cx.is_fetching(**node));
+    behind.count() * 2 < voters.len()
 }

@@ -362,10 +362,7 @@ impl Core<'_> {
                 state.readiness.handle_answer(cx, from, probe, commit);
             }
             PeerMessage::Introduction(introduction) => state.binary_versions.meet(cx, from, introduction),
-            PeerMessage::Behind => {
-                state.proposals.throttle.note_behind(cx, from);
-                cx.note_lag(from);
-            }
+            PeerMessage::Behind => cx.note_behind(from),
             PeerMessage::Fitness(fitness) => cx.note_fitness(from, fitness),
             PeerMessage::CommandLimit(limit) => cx.note_command_limit(from, limit),
             PeerMessage::Unreached(members) => state.leadership.reach.note_report(cx, from, members),

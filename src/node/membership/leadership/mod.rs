@@ -125,7 +125,7 @@ impl Leadership {
         queued: usize,
     ) {
         self.reviews_at = cx.now.next_period(cx.config.timing.election_timeout.start);
-        cx.reports.forget_expired(cx.now);
+        cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.leads();
         self.reach.review(cx, self.priority > 0, !(is_on_probation && self.probation.was_cut_off));
         let own = if is_on_probation {
