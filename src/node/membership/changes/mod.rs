@@ -55,43 +55,74 @@ const PATIENCE_FACTOR: u32 = 2;
 /// State that a leader keeps about the members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct MemberTracker {
-    /// Time of the last message from each member, in this leadership.
-    heard: SortedMap<NodeId, Instant>,
-    /// Time since which each member has been active without a break, in this leadership.
-    active_since: SortedMap<NodeId, Instant>,
-    /// Time since which this leader knows each member that is suspended.
-    suspended_since: SortedMap<NodeId, Instant>,
-    /// Current catch-up round of each learner: the index to reach, and the start of the round.
-    rounds: SortedMap<NodeId, (LogIndex, Instant)>,
-    /// Learners whose last round was fast enough.
-    caught_up: BTreeSet<NodeId>,
+    /// The members and the suspended nodes, in this leadership.
+    progress: SortedMap<NodeId, MemberProgress>,
     /// Time of the next review of the learners.
     reviews_at: Option<Instant>,
     /// Request that waits for the end of a leadership transfer, and its deadline.
     hand_over: Option<(RequestId, Instant)>,
 }
 
+/// What a leader has observed about one node.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+struct MemberProgress {
+    /// `None` unless the node is a member.
+    activity: Option<Activity>,
+    /// Time since which this leader knows that the node is suspended.
+    suspended_since: Option<Instant>,
+    /// Current catch-up round of a learner.
+    round: Option<CatchUpRound>,
+    /// Whether the last round of a learner was fast enough.
+    is_caught_up: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Activity {
+    last_message_at: Instant,
+    /// Time since which the member has been active without a break.
+    active_since: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct CatchUpRound {
+    /// Index that the learner has to reach.
+    target: LogIndex,
+    started_at: Instant,
+}
+
 impl MemberTracker {
-    /// Notes that a member has sent a message.
+    /// Records that a member has sent a message.
     pub(in crate::node) fn hear(&mut self, cx: &Context, from: NodeId) {
-        let Some(last) = self.heard.get_mut(&from) else { return };
-        if cx.now.saturating_since(core::mem::replace(last, cx.now)) >= patience(cx) {
-            self.active_since.insert(from, cx.now);
+        let Some(MemberProgress { activity: Some(activity), .. }) = self.progress.get_mut(&from) else {
+            return;
+        };
+        if cx.now.saturating_since(activity.last_message_at) >= patience(cx) {
+            activity.active_since = cx.now;
         }
+        activity.last_message_at = cx.now;
+    }
+
+    fn activity(&self, node: NodeId) -> Option<Activity> {
+        self.progress.get(&node)?.activity
+    }
+
+    /// Returns the time since the last message of a member.
+    fn silent_for(&self, cx: &Context, node: NodeId) -> Option<Duration> {
+        Some(cx.now.saturating_since(self.activity(node)?.last_message_at))
     }
 
     /// Returns the members that have been active throughout the last [`silence`].
     fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
-        let is_steady =
-            |node: &NodeId| self.active_since.get(node).is_some_and(|since| *since + silence() <= cx.now);
+        let is_steady = |node: &NodeId| {
+            self.activity(*node).is_some_and(|activity| activity.active_since + silence() <= cx.now)
+        };
         self.active_members(cx).into_iter().filter(is_steady).collect()
     }
 
     /// Returns the members that were active recently, including this node.
     pub(in crate::node) fn active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
-        let since = |last: &Instant| cx.now.saturating_since(*last) < patience(cx);
-        let heard = self.heard.iter().filter(|(_, last)| since(last)).map(|(node, _)| *node);
-        heard.chain([cx.config.id]).collect()
+        let is_active = |node: &NodeId| self.silent_for(cx, *node).is_some_and(|time| time < patience(cx));
+        self.progress.keys().copied().filter(is_active).chain([cx.config.id]).collect()
     }
 
     /// Returns the active members that can acknowledge entries.
@@ -121,21 +152,19 @@ impl MemberTracker {
     fn note_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
         let last = raft.indexes().last;
-        let quick = cx.election_timeout();
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
                 continue;
             }
-            let (target, began) = *self.rounds.entry(node).or_insert((last, cx.now));
-            let took = cx.now.saturating_since(began);
-            if took > quick {
-                self.caught_up.remove(&node);
-            }
-            if matched >= target {
-                if took <= quick {
-                    self.caught_up.insert(node);
-                }
-                self.rounds.insert(node, (last, cx.now));
+            let learner = self.progress.entry(node).or_default();
+            let next_round = CatchUpRound { target: last, started_at: cx.now };
+            let round = *learner.round.get_or_insert(next_round);
+            let is_in_time = cx.now.saturating_since(round.started_at) <= cx.election_timeout();
+            if matched >= round.target {
+                learner.is_caught_up = is_in_time;
+                learner.round = Some(next_round);
+            } else if !is_in_time {
+                learner.is_caught_up = false;
             }
         }
     }
@@ -143,7 +172,9 @@ impl MemberTracker {
     /// Returns the learners that are active and have caught up. Both are necessary: in an idle cluster, a learner
     /// that has failed still has the whole log.
     fn ready_learners(&self, cx: &Context) -> BTreeSet<NodeId> {
-        self.working_members(cx).intersection(&self.caught_up).copied().collect()
+        let is_caught_up =
+            |node: &NodeId| self.progress.get(node).is_some_and(|learner| learner.is_caught_up);
+        self.working_members(cx).into_iter().filter(is_caught_up).collect()
     }
 
     /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
@@ -166,21 +197,23 @@ impl MemberTracker {
     fn replacement(&self, cx: &Context) -> Option<Change> {
         let raft = cx.raft.as_ref()?;
         let membership = raft.membership();
-        let patience = cx.config.limits.replace_after;
-        let silent = |node: &&NodeId| {
-            let heard = self.heard.get(node);
-            let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
-            is_silent && **node != cx.config.id
+        let timeout = cx.config.limits.replace_after;
+        if timeout.is_zero() {
+            return None;
+        }
+        let is_silent = |node: &NodeId| {
+            *node != cx.config.id && self.silent_for(cx, *node).is_some_and(|time| time >= timeout)
         };
-        let stays_away = |(node, since): &(&NodeId, &Instant)| {
-            cx.now.saturating_since(**since) >= patience && is_listed_as(cx, **node, true)
+        let long_suspended_voter = || {
+            self.progress.iter().find_map(|(node, progress)| {
+                let has_timed_out = cx.now.saturating_since(progress.suspended_since?) >= timeout;
+                (has_timed_out && is_listed_as(cx, *node, true)).then_some(*node)
+            })
         };
-        let suspended = || self.suspended_since.iter().find(stays_away).map(|(node, _)| node);
-        let dead =
-            membership.voters().iter().find(silent).or_else(suspended).filter(|_| !patience.is_zero())?;
+        let dead = membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
         let standby = self.ready_learner(cx, false)?;
-        let stays = membership.is_voter(*dead) && has_last_copy(cx, *dead);
-        let step = if stays { Step::Demote(*dead) } else { Step::Remove(*dead) };
+        let stays = membership.is_voter(dead) && has_last_copy(cx, dead);
+        let step = if stays { Step::Demote(dead) } else { Step::Remove(dead) };
         let change = Change::Steps(vec![Step::Promote(standby), step]);
         self.preserves_quorum(cx, &change).then_some(change)
     }
@@ -424,9 +457,7 @@ impl MemberTracker {
             },
             address: cx.address_of(node),
             matched: progress.iter().find(|progress| progress.node == node).map(|found| found.matched),
-            silent: (node != cx.config.id)
-                .then(|| self.heard.get(&node).map(|last| cx.now.saturating_since(*last)))
-                .flatten(),
+            silent: if node == cx.config.id { None } else { self.silent_for(cx, node) },
         };
         Some(Members {
             leader: raft.standing().leader,
@@ -435,6 +466,24 @@ impl MemberTracker {
             suspended: membership.suspended().keys().copied().collect(),
             removed: membership.removed().iter().copied().collect(),
         })
+    }
+
+    /// Begins to track new members and suspended nodes, and forgets what no longer applies to the role of a node.
+    fn track(&mut self, membership: &Membership, now: Instant) {
+        let previous = core::mem::take(&mut self.progress);
+        for node in membership.members() {
+            let old = previous.get(&node).copied().unwrap_or_default();
+            let new = self.progress.entry(node).or_default();
+            new.activity = Some(old.activity.unwrap_or(Activity { last_message_at: now, active_since: now }));
+            if membership.learners().contains(&node) {
+                new.round = old.round;
+                new.is_caught_up = old.is_caught_up;
+            }
+        }
+        for node in membership.suspended().keys() {
+            let since = previous.get(node).and_then(|old| old.suspended_since).unwrap_or(now);
+            self.progress.entry(*node).or_default().suspended_since = Some(since);
+        }
     }
 
     /// Returns the change that retires a member whose successor has caught up.
@@ -451,12 +500,12 @@ impl MemberTracker {
     /// Returns the change that retires a silent member, and passes its vote to its successor.
     fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
-        if self.suspended_since.contains_key(&former) {
+        if self.progress.get(&former).is_some_and(|progress| progress.suspended_since.is_some()) {
             // It has no data left, and a joining node has taken its place.
             let change = Change::one(Step::Remove(former));
             return self.preserves_quorum(cx, &change).then_some(change);
         }
-        if former == cx.config.id || cx.now < *self.heard.get(&former)? + silence() {
+        if former == cx.config.id || cx.now < self.activity(former)?.last_message_at + silence() {
             return None;
         }
         let step = if has_last_copy(cx, former) {
@@ -510,19 +559,10 @@ impl Part for MemberTracker {
 
     /// Adapts the state to a changed membership.
     fn handle_membership(&mut self, cx: &mut Context) {
-        if let (true, Some(raft)) = (cx.leads(), &cx.raft) {
-            let members: BTreeSet<NodeId> = raft.membership().members().collect();
-            self.heard.retain(|node, _| members.contains(node));
-            self.active_since.retain(|node, _| members.contains(node));
-            let since = |node: &NodeId| (*node, self.suspended_since.get(node).copied().unwrap_or(cx.now));
-            self.suspended_since = raft.membership().suspended().keys().map(since).collect();
-            let learners = raft.membership().learners();
-            self.rounds.retain(|node, _| learners.contains(node));
-            self.caught_up.retain(|node| learners.contains(node));
-            for node in members {
-                self.heard.entry(node).or_insert(cx.now);
-                self.active_since.entry(node).or_insert(cx.now);
-            }
+        if cx.leads()
+            && let Some(membership) = cx.membership()
+        {
+            self.track(membership, cx.now);
         }
         self.plan_review(cx);
     }
