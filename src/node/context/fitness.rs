@@ -58,10 +58,8 @@ impl Context {
 
     /// Returns the length of the longest command for which this node's database and the other voters have room.
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
-        let counts = |node: NodeId| {
-            self.fitness_of(node).obstacle == Some(Unfitness::DiskFull)
-                && self.membership().is_some_and(|members| members.is_voter(node))
-        };
+        let counts =
+            |node: NodeId| self.fitness_of(node).obstacle == Some(Unfitness::DiskFull) && self.is_voter(node);
         let reports = self.reports.peers.iter().filter(|(node, _)| counts(**node));
         let limits = reports.filter_map(|(_, report)| report.fitness?.command_limit);
         limits.chain(self.database.resources.command_limit).min()
@@ -94,7 +92,7 @@ impl Context {
 
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
     pub(in crate::node) fn note_behind(&mut self, node: NodeId) {
-        if self.membership().is_some_and(|members| members.is_voter(node)) {
+        if self.is_voter(node) {
             let expires_at = self.now + self.election_timeout() / 2;
             self.reports.peers.entry(node).or_default().throttles_until = Some(expires_at);
         }

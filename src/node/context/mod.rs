@@ -21,7 +21,7 @@ use super::membership::links::Links;
 use super::requests::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
-use super::{Config, Output, Stats};
+use super::{Caller, Config, Output, Stats};
 use crate::base::features::{ACCESS_CONTROL, MESSAGE_LINEAGE};
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::base::library_box::LibraryBox;
@@ -186,6 +186,25 @@ impl Context {
 
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         self.membership().is_some_and(|members| members.contains(node))
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.membership().is_some_and(|members| members.is_voter(node))
+    }
+
+    /// Returns whether a node is a member, or has ever been one.
+    pub(super) fn was_ever_member(&self, node: NodeId) -> bool {
+        self.membership().is_some_and(|members| members.has_known(node))
+    }
+
+    /// Returns whether the access policy revokes the name of a node, even if the node is a member.
+    pub(super) fn is_name_revoked(&self, node: NodeId) -> bool {
+        self.access.policy.check_revocations(&Caller::Node(node).into()).is_err()
+    }
+
+    /// Returns whether the name of a node is revoked, and the node is neither a member nor a removed one.
+    pub(super) fn is_revoked_outsider(&self, node: NodeId) -> bool {
+        !self.is_member(node) && !self.was_removed(node) && self.is_name_revoked(node)
     }
 
     /// Returns the lineage of this node's cluster, or of the one that it is to join.

@@ -93,7 +93,7 @@ pub(in crate::node) fn grants_of<'a>(
     sender: &Sender,
 ) -> Option<&'a [Grant]> {
     let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
-    let is_member = || node == cx.config.id || cx.membership().is_some_and(|members| members.has_known(node));
+    let is_member = || node == cx.config.id || cx.was_ever_member(node);
     policy.grants_of(&Caller::Client.into()).filter(|_| !is_member())
 }
 

@@ -106,7 +106,7 @@ impl Core<'_> {
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
             return cx.notify(from, token, Notice::Refused(refusal));
         }
-        let is_member = cx.membership().is_some_and(|membership| membership.contains(from));
+        let is_member = cx.is_member(from);
         let objection =
             if is_member { Some(Ok(())) } else { state.binary_versions.objection_to_binary(cx, from) };
         match next_join_step(cx, &state.tracker, from, &listing, life, objection) {

@@ -22,7 +22,7 @@ use super::health::readiness::answer_probe;
 use super::membership::join::is_to_us;
 use super::membership::lineage::{Source, may_cross};
 use super::parts::Part;
-use super::requests::authority::{Rank, is_revoked};
+use super::requests::authority::Rank;
 use super::{Caller, Core, Event, Lineage, LinkState, Notice, Output, Peer};
 use crate::application::access::Permissions;
 use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
@@ -309,7 +309,7 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
-            PeerMessage::Raft(_) | PeerMessage::Announce { .. } if is_revoked(cx, from) => {
+            PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_outsider(from) => {
                 cx.event(Event::MessageDenied { from })
             }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),

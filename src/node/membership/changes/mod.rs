@@ -43,7 +43,6 @@ use crate::cluster_state::directory::Listing;
 use crate::cluster_state::session::seal_listing;
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::node::requests::authority::is_revoked;
 use crate::node::requests::proposals::Proposals;
 use crate::node::{Caller, MemberStatus, Members, Output, Problem, Rejection, Reply, api};
 use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
@@ -239,7 +238,7 @@ impl MemberTracker {
         address: PeerName,
         votes: bool,
     ) {
-        if is_revoked(cx, node) {
+        if cx.is_revoked_outsider(node) {
             let why =
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
             return cx.refuse_request(id, Rejection::Denied(why));
@@ -590,7 +589,7 @@ fn is_suspended(cx: &Context, node: NodeId) -> bool {
 /// A standby that has replaced a voter is still listed as a standby, and a founder may not be listed yet.
 pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
     if cx.cluster_state.lists_suspended_members() {
-        let is_voter = cx.membership().is_some_and(|membership| membership.is_voter(node));
+        let is_voter = cx.is_voter(node);
         let listing = match cx.listed(node) {
             Some(known) => Listing { votes: known.votes || is_voter, ..known.clone() },
             None => Listing { address, token: Token::default(), votes: is_voter },
@@ -644,11 +643,10 @@ fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Reject
 /// whether a member votes.
 pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
     let membership = cx.membership();
-    let is_member = membership.is_some_and(|membership| membership.contains(node));
     let votes = match cx.listed(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
-        Some(known) if is_member || is_suspended(cx, node) => known.votes,
+        Some(known) if cx.is_member(node) || is_suspended(cx, node) => known.votes,
         // A founding member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
         Some(_) | None => announced.votes,

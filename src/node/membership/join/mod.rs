@@ -132,9 +132,8 @@ impl JoinState {
         };
         let proves = self.proves;
         let message = PeerMessage::Announce { listing: cx.listing(), life, proves };
-        let is_member = |raft: &raft::Raft| raft.membership().contains(cx.config.id);
-        let is_member = cx.raft.as_ref().is_some_and(is_member);
-        match reached_leader(cx).filter(|_| is_member) {
+        let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
+        match leader {
             Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.listing()),
             Some(leader) => cx.send_to(leader, message),
             None => {
@@ -264,7 +263,7 @@ impl Part for JoinState {
 /// Checks whether a member has another address than the directory lists, or has lost contact with its cluster.
 fn is_misplaced(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
-    let is_member = raft.membership().contains(cx.config.id);
+    let is_member = cx.is_member(cx.config.id);
     let is_listed = cx.listed(cx.config.id) == Some(&cx.listing());
     let is_alone = raft.membership().members().eq([cx.config.id]);
     !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)

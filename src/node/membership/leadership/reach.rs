@@ -47,7 +47,7 @@ impl Reach {
         self.answered.retain(|_, at| cx.now < *at + validity(cx));
         self.reports.retain(|_, (_, at)| cx.now < *at + validity(cx));
         self.unreached.clear();
-        let is_voter = cx.membership().is_some_and(|members| members.is_voter(cx.config.id));
+        let is_voter = cx.is_voter(cx.config.id);
         let asking_leader =
             cx.leader().filter(|leader| may_take_over && !cx.leads() && self.reports.contains_key(leader));
         // The first answers to a new leader are on their way.

@@ -35,7 +35,7 @@ use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::{Greeting, PeerMessage};
-use crate::node::{Caller, Peer, Problem};
+use crate::node::{Peer, Problem};
 use crate::raft;
 
 /// Time for which a node counts as foreign after its last greeting.
@@ -126,7 +126,7 @@ impl Lineages {
         greeting: &Greeting,
     ) -> Finding {
         let Some(own) = cx.lineage() else { return Finding::Nothing };
-        if is_revoked(cx, from) {
+        if cx.is_name_revoked(from) {
             // An operator may have revoked a lost member. After a restore, only an answer stops that node.
             let is_left_behind = greeting.lineage != own && own.continues(&greeting.lineage);
             if is_left_behind && !greeting.is_answer {
@@ -274,10 +274,6 @@ fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.reaching(node).chain(cx.links.temporary_address(node));
     node == cx.config.id || routes.any(|name| name != address && !cx.links.is_foreign(name))
-}
-
-pub(super) fn is_revoked(cx: &Context, node: NodeId) -> bool {
-    cx.access.policy.check_revocations(&Caller::Node(node).into()).is_err()
 }
 
 #[cfg(test)]

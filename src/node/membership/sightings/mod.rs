@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use self::verdict::{Evidence, Identity, Verdict, judge};
-use super::lineage::{MEMORY, NODES_MAX, greet, is_revoked};
+use super::lineage::{MEMORY, NODES_MAX, greet};
 use crate::base::features::COPIES_RECORDED;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
@@ -146,7 +146,7 @@ impl Sightings {
         watch.reported = displaced.map(|member| (member, cx.now + REPORT_TIME)).or(watch.reported);
         // The sender may have missed the removal.
         let departed = displaced.filter(|member| has_left(cx, *member));
-        let is_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
+        let is_known = |node: &NodeId| cx.was_ever_member(*node);
         self.coexistence.note(generation, beside.iter().copied().chain(departed).filter(is_known));
         let known = self.beside(cx, generation);
         if !known.is_subset(&beside) && cx.can_send() {
@@ -293,9 +293,9 @@ impl Sightings {
 
 impl Claim {
     fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
-        let identity = if is_revoked(cx, node) || has_left(cx, node) {
+        let identity = if cx.is_name_revoked(node) || has_left(cx, node) {
             Identity::Disowned
-        } else if is_former(cx, node) || cx.membership().is_some_and(|members| members.has_known(node)) {
+        } else if is_former(cx, node) || cx.was_ever_member(node) {
             Identity::Member(node)
         } else {
             Identity::Unknown

@@ -121,7 +121,7 @@ fn revoked_former_member_stops_when_it_meets_the_restored_node() {
     cluster.pass(SECOND * 10);
     let revoke = Change::Revoke(Revocation::Name("node-2".parse().unwrap()));
     cluster.ask(1, Caller::Operator, NodeRequest::ChangePolicy(revoke).into());
-    assert!(is_revoked(&cluster.nodes[&1].core.cx, id(2)));
+    assert!(cluster.nodes[&1].core.cx.is_name_revoked(id(2)));
     start(&mut cluster, 2);
     cluster.pass(SECOND * 10);
     assert_eq!(superseded(&cluster), [2]);

@@ -39,7 +39,7 @@ impl Rank {
         };
         if cx.is_member(node) {
             Rank::Member
-        } else if cx.was_removed(node) || cx.access.policy.check_revocations(&caller.into()).is_err() {
+        } else if cx.was_removed(node) || cx.is_name_revoked(node) {
             Rank::Removed
         } else if node == cx.config.id {
             Rank::Member
@@ -203,11 +203,6 @@ pub(in crate::node) fn check_sender(cx: &Context, sender: &Sender, needed: Rank)
         (Rank::Removed, Caller::Node(node)) => Err(Denial::removed(node).into()),
         _ => Err(Rejection::Forbidden),
     }
-}
-
-/// Returns whether a node has never been a member, and its name is revoked.
-pub(in crate::node) fn is_revoked(cx: &Context, node: NodeId) -> bool {
-    Rank::of(cx, Caller::Node(node)) == Rank::Removed && !cx.was_removed(node)
 }
 
 #[cfg(test)]

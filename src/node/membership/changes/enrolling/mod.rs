@@ -25,7 +25,6 @@ use crate::cluster_state::lineage::last_id_before;
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
-use crate::node::requests::authority::is_revoked;
 use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
@@ -60,7 +59,7 @@ pub(in crate::node) fn answer_enrollment(
                 .enrollment()
                 .admissions
                 .iter()
-                .filter(|(node, open)| open.certificate.is_none() && !is_revoked(cx, **node));
+                .filter(|(node, open)| open.certificate.is_none() && !cx.is_revoked_outsider(**node));
             Ok(EnrollmentResponse::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
         EnrollmentRequest::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
@@ -90,9 +89,7 @@ fn check_newcomer(cx: &Context, newcomer: &JoiningNode) -> Result<Option<NodeId>
     match enrollment.admission_of(newcomer) {
         None if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         None => enrollment.check_token(cx.cluster_time().elapsed(), &newcomer.token).map(|()| None),
-        Some((node, _)) if cx.membership().is_some_and(|members| members.has_known(*node)) => {
-            Err(JoinRefusal::KeyUsed(*node))
-        }
+        Some((node, _)) if cx.was_ever_member(*node) => Err(JoinRefusal::KeyUsed(*node)),
         Some((node, _)) => Ok(Some(*node)),
     }
 }
@@ -134,24 +131,22 @@ fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, J
     let enrollment = cx.cluster_state.enrollment();
     let formers = formers(cx, newcomer);
     let named = newcomer.replaces.filter(|named| Some(*named) != earlier);
-    let has_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
-    if let Some(unknown) = named.filter(|named| !has_known(named) && Some(*named) > enrollment.last) {
+    if let Some(unknown) = named.filter(|named| !cx.was_ever_member(*named) && Some(*named) > enrollment.last)
+    {
         return Err(JoinRefusal::NoSuchNode(unknown));
     }
     if let Some((node, open)) = enrollment.admission_of(newcomer)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
-        let is_added =
-            |named| cx.membership().is_some_and(|it| it.contains(named)) && !formers.contains(&named);
+        let is_added = |named| cx.is_member(named) && !formers.contains(&named);
         if open.newcomer.address != newcomer.address || named.is_some_and(is_added) {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
     // A standby that has replaced a voter is still listed as a standby.
-    let is_voter = |node: NodeId| cx.membership().is_some_and(|members| members.is_voter(node));
     let former = formers.last().map(|node| ReplacedMember {
         node: *node,
-        votes: is_voter(*node) || cx.listed(*node).is_none_or(|listing| listing.votes),
+        votes: cx.is_voter(*node) || cx.listed(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
     Ok(EnrollmentResponse::Preview(former))
@@ -187,7 +182,7 @@ fn admit_newcomer(
         membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
     let last = known.max().max(last_id_before(cx.applied));
     let later = core::iter::successors(last, |last| NodeId::new(last.value().checked_add(1)?));
-    let next = later.skip(1).find(|node| !is_revoked(cx, *node));
+    let next = later.skip(1).find(|node| !cx.is_revoked_outsider(*node));
     let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, newcomer))
 }
