@@ -23,6 +23,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
+use crate::node::protocol::fitness::is_disk_slow;
 use crate::node::{Event, NotReady, Problem};
 use crate::raft::{Progress, SoftState};
 use crate::swim::State;
@@ -160,7 +161,7 @@ impl Diagnosis {
             return cx.write_time().map(Problem::DiskHung);
         }
         let fastest = self.writes.into_iter().min()?;
-        (fastest > cx.config.timing.election_timeout.start / 2).then_some(Problem::DiskSlow(fastest))
+        is_disk_slow(fastest, &cx.config.timing).then_some(Problem::DiskSlow(fastest))
     }
 
     fn observe_peers(&mut self, cx: &mut Context) {

@@ -40,7 +40,7 @@ impl Fitness {
     /// Returns what makes this node a poor leader for `queued` commands.
     pub(crate) fn unfitness(&self, timing: &Timing, queued: usize) -> Option<Unfitness> {
         let is_behind = self.apply_time(queued) >= timing.election_timeout.end;
-        let is_slow = self.sync_time > timing.election_timeout.start / 2;
+        let is_slow = is_disk_slow(self.sync_time, timing);
         self.obstacle.or(is_behind.then_some(Unfitness::Behind)).or(is_slow.then_some(Unfitness::DiskSlow))
     }
 
@@ -65,4 +65,9 @@ impl Fitness {
     fn apply_time(&self, queued: usize) -> Duration {
         self.lag.saturating_add(self.command_time.saturating_mul(saturating_u32(queued)))
     }
+}
+
+/// Returns whether a disk that needs this long for a write is too slow for a leader.
+pub(in crate::node) fn is_disk_slow(sync_time: Duration, timing: &Timing) -> bool {
+    sync_time > timing.election_timeout.start / 2
 }
