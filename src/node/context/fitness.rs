@@ -43,19 +43,6 @@ impl Context {
         self.fitness_of(node).obstacle == Some(Unfitness::Diverged)
     }
 
-    /// Returns whether the database of this leader has no room, or the voters that have some are no quorum.
-    pub(in crate::node) fn databases_are_full(&self) -> bool {
-        let Some(members) = self.membership().filter(|_| self.is_on_disk) else { return false };
-        let is_full = |node: &NodeId| {
-            *node != self.config.id && self.fitness_of(*node).obstacle == Some(Unfitness::DiskFull)
-        };
-        let has_room =
-            |node: &NodeId| !is_full(node) && !self.is_fetching(*node) && !self.links.has_lost(*node);
-        self.database.resources.is_full
-            || (members.voters().iter().any(is_full)
-                && !members.is_quorum(&members.members().filter(has_room).collect()))
-    }
-
     /// Returns the length of the longest command for which this node's database and the other voters have room.
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
         let counts =

@@ -5,6 +5,7 @@ use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
 use crate::node::partitions::heartbeat::has_left_partitions;
 use crate::node::parts::state::State;
+use crate::node::requests::full_disk;
 use crate::node::{Core, Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
 use crate::raft::{self, Raft};
 
@@ -62,7 +63,7 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn accepts_only_deletions(&self) -> bool {
-        self.state.snapshots.lacks_room() || self.cx.database.resources.is_full
+        full_disk::is_local_disk_full(&self.cx, &self.state.snapshots)
     }
 
     pub(in crate::node) fn halted(&self) -> Option<&Halt> {
@@ -102,7 +103,7 @@ impl Core<'_> {
         let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
         match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
             Some(reason) => Err(reason),
-            None => self.state.readiness.check(&self.cx, self.state.snapshots.lacks_room()),
+            None => self.state.readiness.check(&self.cx, self.state.snapshots.is_store_full()),
         }
     }
 }

@@ -108,7 +108,7 @@ impl ReplicaHost {
     }
 
     /// Checks whether replicas wait until enough was deleted from a full disk.
-    pub(in crate::node) fn waits_for_room(&self) -> bool {
+    pub(in crate::node) fn is_full_for_records(&self) -> bool {
         self.replicas.is_some() && self.missing_room.is_some()
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod authority;
 pub(super) mod forward;
+pub(super) mod full_disk;
 pub(super) mod metadata_cache;
 pub(super) mod metadata_watch;
 pub(super) mod permissions;

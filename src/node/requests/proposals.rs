@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
+use super::full_disk;
 use super::permissions::Authorize;
 use super::queue::Queue;
 use super::throttle::Throttle;
@@ -81,7 +82,7 @@ impl Proposals {
     ) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         // The commands that wait when the disks become full have not been checked. Their clients retry.
-        let is_full = cx.databases_are_full();
+        let is_full = full_disk::databases_reject_growth(cx);
         let has_filled = !core::mem::replace(&mut self.was_full, is_full) && is_full;
         self.reject_held(cx, &rejection, is_leaving || has_filled);
         // The limit may have fallen since a command was admitted.

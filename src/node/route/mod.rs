@@ -443,7 +443,7 @@ impl Core<'_> {
             self.cx.send(outbound);
         }
         if released.snapshot {
-            self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.waits_for_room());
+            self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.is_full_for_records());
         }
         if released.standing {
             self.cx.formation.handle(self.cx.now, formation::Input::Recorded);

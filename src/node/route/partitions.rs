@@ -18,7 +18,7 @@ impl Core<'_> {
     pub(super) fn consider_measurement(&mut self) {
         let state = &mut self.state;
         if let Some(replicas) = &state.replica_host.replicas
-            && !state.replica_host.waits_for_room()
+            && !state.replica_host.is_full_for_records()
             && !state.repair.is_running()
         {
             state.space.advance(replicas);
@@ -73,7 +73,7 @@ impl Core<'_> {
     fn report_disk(&mut self) {
         let Core { cx, state, .. } = self;
         let Some(replicas) = &state.replica_host.replicas else { return };
-        let is_full = state.replica_host.waits_for_room();
+        let is_full = state.replica_host.is_full_for_records();
         let Some((to, report)) = state.space.take_report(replicas, &state.repair, is_full) else { return };
         if to == cx.config.id {
             state.control.handle_disk_report(cx, to, report);

@@ -18,6 +18,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
 use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest};
 use crate::node::requests::authority::{Rank, check_sender};
+use crate::node::requests::full_disk;
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::awaits_ring_size;
@@ -224,18 +225,18 @@ impl Core<'_> {
         may_raise(&self.cx, proposal)
     }
 
-    fn rejects_growth(&self) -> bool {
-        self.state.snapshots.lacks_room() || self.cx.databases_are_full()
-    }
-
     /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
     fn size_checks_waiting(&self) -> usize {
-        if self.rejects_growth() { self.state.executor.waiting().requests } else { 0 }
+        if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
+            self.state.executor.waiting().requests
+        } else {
+            0
+        }
     }
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
     fn accept(&mut self, id: RequestId, submitted: Submitted) {
-        if self.rejects_growth() && has_command(&submitted.proposal) {
+        if full_disk::rejects_growth(&self.cx, &self.state.snapshots) && has_command(&submitted.proposal) {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
             self.state.proposals.push(&self.cx, id, submitted);
@@ -267,7 +268,8 @@ impl Core<'_> {
 
     /// Checks whether a leader without room for its log is transferring the leadership. Its successor may have room.
     fn hands_over_full_log(&self) -> bool {
-        self.state.snapshots.lacks_room() && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
+        self.state.snapshots.is_store_full()
+            && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 
     /// Checks whether an empty command may renew its session. A follower leaves that to the leader.

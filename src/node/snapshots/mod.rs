@@ -85,7 +85,7 @@ pub(super) struct Snapshots {
     /// Index of the last state that was read back, if that failed.
     pub(super) unreadable: Option<LogIndex>,
     /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
-    lacks_room: bool,
+    is_store_full: bool,
     /// Last entry that the log still has from that time. A snapshot of less says nothing about the room for the state.
     full_at: LogIndex,
     /// Whether the log itself had no room at that time. Only the store knows whether a snapshot has freed any.
@@ -126,21 +126,21 @@ impl Snapshots {
     /// Begins with what an earlier process found. On a full disk, the space of deleted data is to be released at once.
     pub(super) fn start(room: Room, entries: &[Entry]) -> Snapshots {
         let was_log_full = room.missing.is_some();
-        let lacks_room = was_log_full || room.lacks_snapshot;
+        let is_store_full = was_log_full || room.lacks_snapshot;
         let full_at = entries.last().map_or(LogIndex::default(), |last| last.at.index);
-        Snapshots { is_wanted: lacks_room, lacks_room, full_at, was_log_full, ..Snapshots::default() }
+        Snapshots { is_wanted: is_store_full, is_store_full, full_at, was_log_full, ..Snapshots::default() }
     }
 
     /// Rations the room of the log, if the disk is full.
     pub(super) fn with_log_room(self, bytes: Option<u64>) -> Snapshots {
-        let ration = if self.lacks_room { bytes.map(|left| Ration { left, used: 0 }) } else { None };
+        let ration = if self.is_store_full { bytes.map(|left| Ration { left, used: 0 }) } else { None };
         Snapshots { ration, ..self }
     }
 
     /// Enters the state of a node that has started with a full log, which has room for this many bytes of entries.
     pub(super) fn handle_full(&mut self, cx: &Context, room_for_entries: Option<u64>) {
         self.is_wanted = true;
-        self.lacks_room = true;
+        self.is_store_full = true;
         self.was_log_full = true;
         self.full_at = cx.last_index();
         self.ration = room_for_entries.map(|left| Ration { left, used: 0 });
@@ -168,8 +168,8 @@ impl Snapshots {
     }
 
     /// Checks whether the state must not grow, because the disk was full.
-    pub(super) fn lacks_room(&self) -> bool {
-        self.lacks_room
+    pub(super) fn is_store_full(&self) -> bool {
+        self.is_store_full
     }
 
     /// Returns the snapshot that is being saved.
@@ -189,7 +189,7 @@ impl Snapshots {
 
     /// Notes that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
-        if self.lacks_room {
+        if self.is_store_full {
             self.waits_until = self.waits_until.map(|until| until.min(now + BACKOFF.min));
         }
     }
@@ -251,7 +251,7 @@ impl Snapshots {
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
         let is_long = entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);
         let is_due = is_long || self.is_wanted;
-        let is_early = self.lacks_room && applied < self.full_at;
+        let is_early = self.is_store_full && applied < self.full_at;
         let waits = is_early || self.waits_until.is_some_and(|until| cx.now < until);
         self.task.is_none() && entries > 0 && is_due && !waits
     }
@@ -295,7 +295,9 @@ impl Snapshots {
         self.note_readable(snapshot.at.index);
         // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
         // operator has freed some.
-        if self.lacks_room && (1..=snapshot.state.len()).contains(&self.too_long) && self.pause < BACKOFF.max
+        if self.is_store_full
+            && (1..=snapshot.state.len()).contains(&self.too_long)
+            && self.pause < BACKOFF.max
         {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
@@ -337,13 +339,13 @@ impl Snapshots {
     }
 
     /// Ends the work on a snapshot when the record that names it is durable.
-    pub(super) fn handle_recorded(&mut self, cx: &Context, replicas_lack_room: bool) {
+    pub(super) fn handle_recorded(&mut self, cx: &Context, is_full_for_records: bool) {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
             let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            let awaits_store = replicas_lack_room || (self.was_log_full && self.ration.is_some());
+            let awaits_store = is_full_for_records || (self.was_log_full && self.ration.is_some());
             if recorded >= Some(self.full_at) && !awaits_store {
-                self.lacks_room = false;
+                self.is_store_full = false;
                 self.ration = None;
             }
         }
@@ -356,7 +358,7 @@ impl Snapshots {
             cx.event(Event::SnapshotUnrepaired { reason });
             return Ok(());
         }
-        let Some(SnapshotTask::Saving(snapshot)) = self.task.as_ref().filter(|_| self.lacks_room) else {
+        let Some(SnapshotTask::Saving(snapshot)) = self.task.as_ref().filter(|_| self.is_store_full) else {
             return Err(Halt::SnapshotFailed { reason });
         };
         self.too_long = snapshot.state.len();
@@ -411,7 +413,7 @@ impl Part for Snapshots {
         self.too_long = 0;
         self.ration = None;
         self.note_smaller(cx.now);
-        self.lacks_room &= cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
+        self.is_store_full &= cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
     }
 }
 

@@ -195,7 +195,7 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
     let snapshot = formed().snapshot.unwrap();
     let too_long = snapshot.state.len();
     let mut snapshots =
-        Snapshots { lacks_room: true, too_long, pause: BACKOFF.max / 2, ..Snapshots::default() };
+        Snapshots { is_store_full: true, too_long, pause: BACKOFF.max / 2, ..Snapshots::default() };
     for saving in [None, Some(&snapshot)] {
         snapshots.save_own(&mut node.core.cx, snapshot.clone());
         assert_eq!(snapshots.saving(), saving);

@@ -162,17 +162,17 @@ impl Readiness {
     }
 
     /// Checks that a node which has not halted is ready.
-    pub(in crate::node) fn check(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+    pub(in crate::node) fn check(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         let has_stalled =
             self.awaited.is_some_and(|(_, since)| since + interval(cx) * STALL_INTERVALS <= cx.now);
-        match self.check_conditions(cx, lacks_room) {
+        match self.check_conditions(cx, is_store_full) {
             Err(NotReady::OutOfSync(count)) if has_stalled => Err(NotReady::CopyStalled(count)),
             Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
             result => result,
         }
     }
 
-    fn check_conditions(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+    fn check_conditions(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
         let own = cx.config.id;
@@ -191,9 +191,9 @@ impl Readiness {
         if cx.config.partitioning.is_none() {
             return Ok(());
         }
-        check_replicas(cx, lacks_room)?;
+        check_replicas(cx, is_store_full)?;
         match predecessors().chain(inherited(cx)).find(|former| has_replicas_for(cx, *former, own)) {
-            Some(former) => Err(stuck(cx, lacks_room).unwrap_or(NotReady::TakingOver(former))),
+            Some(former) => Err(stuck(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),
         }
     }
@@ -245,7 +245,7 @@ impl Part for Readiness {
 }
 
 /// Checks that this node is in sync for its partitions that have a leader.
-fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
     let own = cx.config.id;
     let metadata = cx.metadata();
     // Until this process has registered, the ISRs describe the previous one.
@@ -257,12 +257,12 @@ fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
     match metadata.lagging_count(own) {
         // Its partitions have no leader, and may be waiting for this very node.
         0 if is_fenced && metadata.partitions_of(own).next().is_some() => {
-            Err(stuck(cx, lacks_room).unwrap_or(NotReady::AwaitsUnfencing))
+            Err(stuck(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
         count => {
             let count = to_u64(count);
-            Err(stuck(cx, lacks_room).unwrap_or(NotReady::OutOfSync(count)))
+            Err(stuck(cx, is_store_full).unwrap_or(NotReady::OutOfSync(count)))
         }
     }
 }
@@ -284,13 +284,13 @@ fn inherited(cx: &Context) -> impl Iterator<Item = NodeId> {
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
-fn stuck(cx: &Context, lacks_room: bool) -> Option<NotReady> {
+fn stuck(cx: &Context, is_store_full: bool) -> Option<NotReady> {
     let record = cx.metadata().node(cx.config.id);
     let is_fenced = record.is_some_and(|record| {
         record.state == NodeState::Fenced
             && matches!(record.reason, FenceReason::Operator | FenceReason::Disk)
     });
-    lacks_room.then_some(NotReady::DiskFull).or(is_fenced.then_some(NotReady::Fenced))
+    is_store_full.then_some(NotReady::DiskFull).or(is_fenced.then_some(NotReady::Fenced))
 }
 
 /// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).

@@ -1,0 +1,42 @@
+//! Decides what a full disk means for the commands that a node accepts.
+//!
+//! The predicates differ in the disks that they consider:
+//!
+//! | Predicate | This node's store | This node's database | The databases of the quorum |
+//! |---|---|---|---|
+//! | [`Snapshots::is_store_full`] | yes | | |
+//! | [`is_local_disk_full`] | yes | yes | |
+//! | [`databases_reject_growth`] | | yes | yes |
+//! | [`rejects_growth`] | yes | yes | yes |
+//!
+//! The records of partitions have their own limit, which [`space`](crate::node::partitions::space) measures.
+
+use crate::base::id::NodeId;
+use crate::node::Unfitness;
+use crate::node::context::Context;
+use crate::node::snapshots::Snapshots;
+
+/// Returns whether this node's store or its database is full. The node reports that, and is unfit to lead.
+pub(in crate::node) fn is_local_disk_full(cx: &Context, snapshots: &Snapshots) -> bool {
+    snapshots.is_store_full() || cx.database.resources.is_full
+}
+
+/// Returns whether this leader rejects the commands that grow the state.
+pub(in crate::node) fn rejects_growth(cx: &Context, snapshots: &Snapshots) -> bool {
+    snapshots.is_store_full() || databases_reject_growth(cx)
+}
+
+/// Returns whether the database of this leader is full, or the voters with free space are no quorum.
+pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
+    if !cx.is_on_disk {
+        return false;
+    }
+    let Some(members) = cx.membership() else { return false };
+    if cx.database.resources.is_full {
+        return true;
+    }
+    let is_full =
+        |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
+    let has_space = |node: &NodeId| !is_full(node) && !cx.is_fetching(*node) && !cx.links.has_lost(*node);
+    members.voters().iter().any(is_full) && !members.is_quorum(&members.members().filter(has_space).collect())
+}
