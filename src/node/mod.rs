@@ -392,7 +392,7 @@ impl Core<'_> {
     }
 
     fn next_output(&mut self) -> Option<Output> {
-        if self.cx.is_on_disk && !self.cx.is_offloaded && self.halted.is_none() {
+        if self.cx.is_on_disk && !self.cx.driver.runs_executor && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
         }
@@ -403,7 +403,7 @@ impl Core<'_> {
             self.repeat_released_queries();
             self.answer_some();
         }
-        if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.is_offloaded {
+        if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.driver.runs_executor {
             self.schedule_task();
         }
         self.cx.outputs.pop_front()
@@ -411,7 +411,7 @@ impl Core<'_> {
 
     /// Takes the next background job that does not need the state machine.
     fn take_work(&mut self) -> Option<Work> {
-        self.state.control.driver_runs_jobs = true;
+        self.cx.driver.runs_jobs = true;
         let work = self.cx.jobs.background.pop_front();
         let work = work.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
         work.or_else(|| self.state.control.take_search(&self.cx))

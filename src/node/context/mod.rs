@@ -3,6 +3,7 @@
 //! The context does not depend on any part. A part borrows it for the duration of one call.
 
 mod database;
+mod driver;
 mod fitness;
 mod outputs;
 mod peers;
@@ -15,6 +16,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use self::database::DatabaseStatus;
+use self::driver::DriverCapabilities;
 use self::reports::Reports;
 use super::gate::Gate;
 use super::membership::links::Links;
@@ -70,8 +72,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) leads_since: Option<(Instant, ClusterTime)>,
     /// Last term in which this node was asked to transfer its leadership.
     pub(super) transferred_in: Option<Term>,
-    /// Whether the executor calls the state machine.
-    pub(super) is_offloaded: bool,
+    pub(super) driver: DriverCapabilities,
     /// Whether the state is in a database, and whether that is not known to contain it.
     pub(super) is_on_disk: bool,
     pub(super) lacks_state: bool,
@@ -114,7 +115,7 @@ impl<R, J> Context<R, J> {
             founded: self.founded,
             leads_since: self.leads_since,
             transferred_in: self.transferred_in,
-            is_offloaded: self.is_offloaded,
+            driver: self.driver,
             is_on_disk: self.is_on_disk,
             lacks_state: self.lacks_state,
             database: self.database.clone(),
@@ -159,7 +160,7 @@ impl Context {
             founded: None,
             leads_since: None,
             transferred_in: None,
-            is_offloaded: false,
+            driver: DriverCapabilities::default(),
             is_on_disk: false,
             lacks_state: false,
             database: DatabaseStatus::default(),

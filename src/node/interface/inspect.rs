@@ -233,7 +233,7 @@ impl<S> Node<S> {
 
     /// Makes queries wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
     pub(crate) fn hold_queries(&mut self) {
-        self.core.state.waiting_queries.is_enabled = true;
+        self.core.cx.driver.allows_waiting_queries = true;
     }
 
     /// Starts capturing the state machine's return values for the flight recorder: see [`take_said`](Node::take_said).

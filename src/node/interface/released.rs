@@ -76,7 +76,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
-        while self.core.state.control.driver_runs_jobs && self.core_mut().take_work().is_some() {}
+        while self.core.cx.driver.runs_jobs && self.core_mut().take_work().is_some() {}
     }
 
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.

@@ -11,7 +11,6 @@ use crate::base::time::Instant;
 use crate::node::Reply;
 use crate::node::context::Context;
 use crate::node::context::work::Work;
-use crate::node::partitions::controller::Control;
 use crate::node::parts::Part;
 use crate::node::protocol::job::JobId;
 
@@ -47,7 +46,6 @@ impl MetadataCache {
     pub(in crate::node) fn encoded(
         &mut self,
         cx: &Context,
-        control: &Control,
         watchers: &MetadataWatchers,
         id: RequestId,
     ) -> Option<Bytes> {
@@ -57,8 +55,7 @@ impl MetadataCache {
         {
             return Some(state.clone());
         }
-        if control.driver_runs_jobs
-            && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
+        if cx.driver.runs_jobs && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
         {
             self.readers.push(id);
             return None;

@@ -65,7 +65,7 @@ impl Proposals {
 
     /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
     pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, submitted: Submitted) {
-        if cx.is_offloaded && has_command(&submitted.proposal) {
+        if cx.driver.runs_executor && has_command(&submitted.proposal) {
             self.throttle.hold(cx.now, id, submitted);
         } else {
             self.queued.push(cx.now, id, submitted);
@@ -106,8 +106,10 @@ impl Proposals {
 
     /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
     fn give_up_uncertain(&mut self, cx: &mut Context) {
-        let certain =
-            cx.indexes().filter(|_| cx.is_offloaded).map(|indexes| indexes.commit.min(indexes.persisted));
+        let certain = cx
+            .indexes()
+            .filter(|_| cx.driver.runs_executor)
+            .map(|indexes| indexes.commit.min(indexes.persisted));
         self.give_up_after(cx, certain.unwrap_or_default());
     }
 

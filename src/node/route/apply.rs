@@ -38,7 +38,7 @@ impl Core<'_> {
                 return;
             }
             self.state.proposals.answer_proposal(&mut self.cx, entry.at, applied);
-            if !self.cx.is_offloaded && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
+            if !self.cx.driver.runs_executor && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
                 break;
             }
         }
@@ -186,7 +186,7 @@ impl Core<'_> {
                 }
             }
             ControlEntry::Timer => {
-                if !cx.is_offloaded {
+                if !cx.driver.runs_executor {
                     effort::spend(TIMER_EFFORT);
                     // Any call of a burst may be slow, so each one ends its step.
                     cx.fill_step();
@@ -196,10 +196,7 @@ impl Core<'_> {
             }
             ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
             ControlEntry::Audit => {
-                if state.audits.note_audit(cx)
-                    && state.control.driver_runs_jobs
-                    && state.state_transfer.is_current(cx)
-                {
+                if state.audits.note_audit(cx) && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
                     state.verdict.begin_audit(cx);
                     self.schedule_next(TaskKind::Audit);
                 }

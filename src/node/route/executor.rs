@@ -28,7 +28,7 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn defer_calls(&mut self) {
-        self.cx.is_offloaded = true;
+        self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
             Some(raft) => raft.let_caller_read(),
             None => self.host.prepare_initial_state(),
@@ -49,7 +49,7 @@ impl Core<'_> {
 
     /// Has a task carried out at the state of the last applied entry: at once, or by the executor.
     pub(super) fn schedule_next(&mut self, kind: TaskKind) {
-        if self.cx.is_offloaded {
+        if self.cx.driver.runs_executor {
             self.state.executor.next = Some(kind);
         } else {
             self.complete(kind, 1, Duration::ZERO);
@@ -58,7 +58,7 @@ impl Core<'_> {
 
     /// Has a read-only call answered: at once, or by the executor.
     pub(super) fn call_read_only(&mut self, id: RequestId, call: ReadOnlyCall) {
-        if self.cx.is_offloaded {
+        if self.cx.driver.runs_executor {
             self.state.executor.push(self.cx.now, id, call);
         } else if self.permit_read_only_call(id, &call) {
             self.answer_read_only_call(id, call);
@@ -116,7 +116,7 @@ impl Core<'_> {
     /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
     /// whether it did.
     pub(super) fn bypass_executor(&mut self) -> bool {
-        let may = self.cx.is_offloaded && !self.cx.lacks_state && self.state.executor.allows_bypass();
+        let may = self.cx.driver.runs_executor && !self.cx.lacks_state && self.state.executor.allows_bypass();
         if !may || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
             return false;
         }

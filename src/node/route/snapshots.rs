@@ -19,7 +19,7 @@ use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Sna
 impl Core<'_> {
     /// Begins a snapshot if one is due. With an executor, that waits until it is idle.
     pub(in crate::node) fn consider_snapshot(&mut self) {
-        if !self.cx.is_offloaded && self.is_snapshot_due() {
+        if !self.cx.driver.runs_executor && self.is_snapshot_due() {
             self.build_snapshot();
         }
     }
@@ -76,7 +76,7 @@ impl Core<'_> {
 
     /// Returns the decoder of a state machine on this task. The executor needs none.
     fn inline_decoder(&self) -> Option<Decoder> {
-        (!self.cx.is_offloaded).then(|| catch_panic(|| self.host.get().decoder()).ok()?)?
+        (!self.cx.driver.runs_executor).then(|| catch_panic(|| self.host.get().decoder()).ok()?)?
     }
 
     /// Continues with the result of a job.
@@ -124,7 +124,7 @@ impl Core<'_> {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
                 let length = self.received_length();
                 let mut decoded = self.cx.jobs.take_restored();
-                if !self.cx.is_offloaded && self.may_restore() {
+                if !self.cx.driver.runs_executor && self.may_restore() {
                     self.restore_received(decoded.as_mut());
                 }
                 self.cx.discard(length, decoded);
@@ -246,7 +246,7 @@ impl Core<'_> {
         let cluster_state = self.host.restore(&snapshot.state, snapshot.at == raft::BIRTH)?;
         let earlier = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
         self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
-        if self.cx.is_offloaded {
+        if self.cx.driver.runs_executor {
             self.cx.discard(snapshot.state.len(), earlier);
         }
         Ok(())

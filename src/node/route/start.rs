@@ -83,10 +83,10 @@ impl Core<'_> {
         self.cx.access.read(&recovered.entries);
         self.state.sightings.read(&recovered.entries);
         self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
-        let Context { config, boot, seed, now, raft, is_offloaded, .. } = &mut self.cx;
+        let Context { config, boot, seed, now, raft, driver, .. } = &mut self.cx;
         let raft =
             raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
-        if *is_offloaded {
+        if driver.runs_executor {
             raft.let_caller_read();
         }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));

@@ -36,8 +36,6 @@ pub(in crate::node) struct Control {
     controller: Option<Controller>,
     reviews_at: Option<Instant>,
     is_braking: bool,
-    /// Whether the driver runs jobs in the background.
-    pub(in crate::node) driver_runs_jobs: bool,
     /// The search that the driver runs.
     search: Option<JobId>,
 }
@@ -171,12 +169,11 @@ impl Part for Control {
     /// Starts the controller when this node becomes the leader, and stops it when another node does.
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
-        let driver_runs_jobs = self.driver_runs_jobs;
-        *self = Control { driver_runs_jobs, ..Control::default() };
+        *self = Control::default();
         if let (true, Some(settings)) = (cx.leads(), settings) {
             let mut controller = Controller::start(settings, cx.now);
             controller.connect_disks();
-            if driver_runs_jobs {
+            if cx.driver.runs_jobs {
                 controller.search_elsewhere();
             }
             self.reviews_at = Some(cx.now + controller.interval());

@@ -37,8 +37,6 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The queries that wait for a change, or for their turn after one.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct WaitingQueries {
-    /// Whether queries may wait. A driver of [`Node`](crate::node::Node) expects an answer at once.
-    pub(in crate::node) is_enabled: bool,
     /// By their numbers, which are in the order of their deadlines.
     waiting: SharedMap<u64, Waiting>,
     by_prefix: SharedMap<(Prefix, u64), ()>,

@@ -103,8 +103,8 @@ impl Core<'_> {
             ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
-                let State { metadata_cache, control, watchers, .. } = &mut self.state;
-                let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
+                let State { metadata_cache, watchers, .. } = &mut self.state;
+                let Some(state) = metadata_cache.encoded(&self.cx, watchers, id) else {
                     return true;
                 };
                 Reply::Metadata { applied: self.cx.applied, state }
@@ -160,10 +160,7 @@ impl Core<'_> {
     }
 
     pub(super) fn query_services(&self) -> Services {
-        Services {
-            holds: self.state.waiting_queries.is_enabled,
-            runs_jobs: self.state.control.driver_runs_jobs,
-        }
+        Services { holds: self.cx.driver.allows_waiting_queries, runs_jobs: self.cx.driver.runs_jobs }
     }
 
     pub(super) fn query_context(&self) -> QueryContext {
