@@ -187,7 +187,7 @@ impl ElectionClock {
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
-    pub(super) fn settle(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn override_timeout(&mut self, raw: &mut RawNode<Log>) {
         if raw.raft.leader_id != raft::INVALID_ID {
             self.vote_sync = VoteSync::default();
         }
@@ -303,7 +303,7 @@ impl ElectionClock {
         if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {
             self.round = HeartbeatRound::default();
         }
-        self.settle(raw);
+        self.override_timeout(raw);
     }
 
     /// Drops all `due_ticks` ticks except those of the longest timeout, and returns how many are left.

@@ -36,7 +36,7 @@ const REUSED_BYTES_MAX: u64 = 1024 * 1024;
 pub(super) struct Entries {
     chunks: VecDeque<Arc<Chunk>>,
     /// Number of entries at the start of the first chunk that are removed.
-    forgotten: usize,
+    removed_prefix: usize,
     /// Memory that the entries take, in bytes.
     bytes: u64,
     /// Chunks of removed entries that are still to be freed.
@@ -68,8 +68,13 @@ pub(super) fn size_of_entry(entry: &eraftpb::Entry) -> u64 {
 
 impl Clone for Entries {
     fn clone(&self) -> Entries {
-        let Entries { chunks, forgotten, bytes, garbage: _, reuse_steps: _ } = self;
-        Entries { chunks: chunks.clone(), forgotten: *forgotten, bytes: *bytes, ..Entries::default() }
+        let Entries { chunks, removed_prefix, bytes, garbage: _, reuse_steps: _ } = self;
+        Entries {
+            chunks: chunks.clone(),
+            removed_prefix: *removed_prefix,
+            bytes: *bytes,
+            ..Entries::default()
+        }
     }
 }
 
@@ -82,12 +87,12 @@ impl PartialEq for Entries {
 impl Entries {
     pub(super) fn len(&self) -> usize {
         let last = self.chunks.back().map_or(0, |last| last.entries.len());
-        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.forgotten)
+        (self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES + last).saturating_sub(self.removed_prefix)
     }
 
     pub(super) fn get(&self, position: usize) -> Option<&eraftpb::Entry> {
         effort::spend(1);
-        let position = position + self.forgotten;
+        let position = position + self.removed_prefix;
         self.chunks.get(position / CHUNK_ENTRIES)?.entries.get(position % CHUNK_ENTRIES)
     }
 
@@ -111,7 +116,7 @@ impl Entries {
         let mut start = end;
         let mut remaining = bytes;
         while start > first {
-            let last = start - 1 + self.forgotten;
+            let last = start - 1 + self.removed_prefix;
             let Some(chunk) = self.chunks.get(last / CHUNK_ENTRIES) else { break };
             let Some(entry) = chunk.entries.get(last % CHUNK_ENTRIES) else { break };
             // A million entries would take too long one by one.
@@ -157,17 +162,17 @@ impl Entries {
         if count >= self.len() {
             return self.truncate(0);
         }
-        let forgotten = self.forgotten + count;
-        let removed = self.chunks.drain(..forgotten / CHUNK_ENTRIES);
+        let removed_prefix = self.removed_prefix + count;
+        let removed = self.chunks.drain(..removed_prefix / CHUNK_ENTRIES);
         self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
-        self.forgotten = forgotten % CHUNK_ENTRIES;
+        self.removed_prefix = removed_prefix % CHUNK_ENTRIES;
         // The removed entries of a chunk that is still needed stay, but without their content.
-        let Some(first) = self.chunks.front_mut().filter(|_| self.forgotten > 0) else { return };
+        let Some(first) = self.chunks.front_mut().filter(|_| self.removed_prefix > 0) else { return };
         if first.bytes > FREED_BYTES_PER_STEP {
             self.garbage.push(Arc::clone(first));
         }
         let first = Arc::make_mut(first);
-        for entry in first.entries.iter_mut().take(self.forgotten) {
+        for entry in first.entries.iter_mut().take(self.removed_prefix) {
             let length = size_of_entry(entry);
             drop((entry.take_data(), entry.take_context()));
             first.bytes -= length - size_of_entry(entry);
@@ -179,14 +184,14 @@ impl Entries {
     pub(super) fn truncate(&mut self, length: usize) {
         if length == 0 {
             self.garbage.extend(self.chunks.drain(..));
-            self.forgotten = 0;
+            self.removed_prefix = 0;
             self.bytes = 0;
             return;
         }
         if length >= self.len() {
             return;
         }
-        let end = length + self.forgotten;
+        let end = length + self.removed_prefix;
         let removed = self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..);
         self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
         if let Some(last) = self.chunks.back_mut() {

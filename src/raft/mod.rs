@@ -142,7 +142,7 @@ pub struct Raft {
     /// Last `Ready` that changed the term or the vote, until it is durable.
     pending_vote: Option<ReadyNumber>,
     /// Last `Ready` that appended entries, until it is durable.
-    appending: Option<ReadyNumber>,
+    pending_append: Option<ReadyNumber>,
     outstanding: Outstanding,
     reads: ReadRounds,
     promise: Promise,
@@ -213,7 +213,7 @@ impl Raft {
             soft_state,
             term_and_vote: (hard_state.term, hard_state.vote),
             pending_vote: None,
-            appending: None,
+            pending_append: None,
             outstanding: Outstanding::default(),
             reads: ReadRounds::start(id, boot),
             promise: Promise::none(timing.election_timeout.start),
@@ -371,7 +371,7 @@ impl Raft {
     fn is_log_durable(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_collected = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
-        let is_written = self.appending.is_none() && self.pending_snapshot_record.is_none();
+        let is_written = self.pending_append.is_none() && self.pending_snapshot_record.is_none();
         is_written && is_collected && log.persisted == log.last_index()
     }
 
@@ -442,7 +442,7 @@ impl Raft {
         if self.pending_vote.is_none() {
             self.clock.on_vote_durable(self.now);
         }
-        self.appending = self.appending.filter(|appending| *appending > number);
+        self.pending_append = self.pending_append.filter(|pending_append| *pending_append > number);
         self.pending_snapshot_record = self
             .pending_snapshot_record
             .filter(|(pending_snapshot_record, _)| *pending_snapshot_record > number);

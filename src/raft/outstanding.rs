@@ -34,7 +34,7 @@ impl Outstanding {
     /// Removes all `Ready`s up to `number`, which are durable.
     ///
     /// Returns the number of that `Ready` in raft-rs, or 0 if it is older than all that raft-rs knows.
-    pub(super) fn settle(&mut self, number: ReadyNumber) -> u64 {
+    pub(super) fn mark_durable(&mut self, number: ReadyNumber) -> u64 {
         let later = self.last.saturating_sub(number.0);
         let remaining = to_usize(later);
         self.ends.drain(..self.ends.len().saturating_sub(remaining));
@@ -73,8 +73,8 @@ mod tests {
         assert_eq!(restored.ends().collect::<Vec<_>>(), [None, end(7)]);
         // The first one in raft-rs is the one that is thrown away; then come numbers 2 and 3 of ours.
         assert_eq!(restored.push(4, None), ReadyNumber(4));
-        assert_eq!(restored.settle(numbers[2]), 3);
-        assert_eq!(restored.settle(ReadyNumber(4)), 4);
+        assert_eq!(restored.mark_durable(numbers[2]), 3);
+        assert_eq!(restored.mark_durable(ReadyNumber(4)), 4);
         assert_eq!(restored.ends().count(), 0);
     }
 
@@ -87,7 +87,10 @@ mod tests {
         outstanding.mark_durable(ReadyNumber(8));
         let mut restored = outstanding.renumbered();
         for late in [1, 7, 8] {
-            assert!(restored.settle(ReadyNumber(late)) <= 1, "raft-rs would take another one for durable");
+            assert!(
+                restored.mark_durable(ReadyNumber(late)) <= 1,
+                "raft-rs would take another one for durable"
+            );
             assert_eq!(restored.ends().count(), 1);
         }
     }

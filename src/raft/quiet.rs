@@ -28,7 +28,7 @@ pub(super) struct HeartbeatRound {
     /// Ticks since it began.
     age: usize,
     /// Followers that have answered a heartbeat since then.
-    answered: BTreeSet<u64>,
+    responded: BTreeSet<u64>,
 }
 
 impl HeartbeatRound {
@@ -37,7 +37,7 @@ impl HeartbeatRound {
     }
 
     pub(super) fn record_response(&mut self, from: u64) {
-        self.answered.insert(from);
+        self.responded.insert(from);
     }
 
     /// Returns the number of ticks by which the next heartbeat of raft-rs is postponed.
@@ -53,7 +53,7 @@ impl HeartbeatRound {
     fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
         let is_up_to_date = |(node, progress): (&u64, &raft::Progress)| {
             *node == raft.id
-                || self.answered.contains(node) && progress.committed_index == raft.raft_log.last_index()
+                || self.responded.contains(node) && progress.committed_index == raft.raft_log.last_index()
         };
         raft.state == StateRole::Leader
             && raft.pending_read_count() == 0

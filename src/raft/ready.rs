@@ -62,7 +62,7 @@ impl Raft {
             let installed = snapshot.as_ref().map(|snapshot| snapshot.at.index);
             self.raw.mut_store().append(&entries);
             if !entries.is_empty() {
-                self.appending = Some(number);
+                self.pending_append = Some(number);
             }
             let hard_state = ready.hs().map(from_hard_state);
             self.track_vote_write(number, hard_state);

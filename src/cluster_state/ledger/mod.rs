@@ -199,29 +199,29 @@ impl ClusterState {
             None => metadata.replay(at.index, command),
         };
         let mut factor_change = None;
-        let in_context = |time: ClusterTime, call_to_make: Call<'_>| {
-            if !activate(rules, call_to_make) {
+        let in_context = |time: ClusterTime, effect: Call<'_>| {
+            if !activate(rules, effect) {
                 return Bytes::new();
             }
-            if let Call::Control(ControlEntry::Enroll(change)) = call_to_make {
+            if let Call::Control(ControlEntry::Enroll(change)) = effect {
                 self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Control(ControlEntry::Identify(id)) = call_to_make {
+            } else if let Call::Control(ControlEntry::Identify(id)) = effect {
                 self.id.get_or_insert(*id);
-            } else if let Call::Control(ControlEntry::BeginLineage(id)) = call_to_make {
+            } else if let Call::Control(ControlEntry::BeginLineage(id)) = effect {
                 self.id.get_or_insert(*id);
                 self.descent.get_or_insert_with(|| Descent::starting_at(at.index));
-            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = call_to_make {
+            } else if let Call::Control(ControlEntry::RanBeside(generation, members)) = effect {
                 self.coexistence.note(*generation, members.iter().copied());
-            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call_to_make {
+            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = effect {
                 if level < SIZED_RINGS {
                     self.virtual_nodes.get_or_insert(*virtual_nodes);
                 }
-            } else if let Call::Control(ControlEntry::Access(change)) = call_to_make {
+            } else if let Call::Control(ControlEntry::Access(change)) = effect {
                 self.policy.apply(change);
-            } else if let Call::Control(ControlEntry::SetFactor(change)) = call_to_make {
+            } else if let Call::Control(ControlEntry::SetFactor(change)) = effect {
                 factor_change = Some(*change);
             }
-            call(context_of(call_to_make, at.index, level, version_of(rules.as_ref()), time), call_to_make)
+            call(context_of(effect, at.index, level, version_of(rules.as_ref()), time), effect)
         };
         let applied = self.sessions.apply_by(level, at, entry, in_context, apply_metadata);
         if let Some(change) = factor_change {

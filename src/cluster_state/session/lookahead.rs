@@ -18,13 +18,13 @@ pub(crate) struct Lookahead {
     /// Latest time in these entries.
     time: ClusterTime,
     /// Time until which each of their sessions is certainly open; `None` if one of them ends it.
-    ends: SortedMap<LogIndex, Option<ClusterTime>>,
+    expiries: SortedMap<LogIndex, Option<ClusterTime>>,
 }
 
 impl Lookahead {
     /// Returns the index after which to continue reading, given the last one that is applied.
     pub(crate) fn resume(&mut self, applied: LogIndex) -> LogIndex {
-        if self.last <= applied || self.ends.len() > LEASES_MAX {
+        if self.last <= applied || self.expiries.len() > LEASES_MAX {
             *self = Lookahead { last: applied, ..Lookahead::default() };
         }
         self.last
@@ -35,7 +35,7 @@ impl Lookahead {
         self.last = index;
         self.time = self.time.max(sessions.time).max(super::time_in(entry).unwrap_or_default());
         if let Some(termination) = super::Termination::in_entry(entry) {
-            self.ends.extend(termination.sessions.into_iter().map(|session| (session, None)));
+            self.expiries.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
         let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
         if sessions.owners.is_ended(ticket.session)
@@ -43,15 +43,17 @@ impl Lookahead {
         {
             return false;
         }
-        let known = self.ends.entry(ticket.session).or_insert(Some(ClusterTime::default()));
+        let expiry = self.expiries.entry(ticket.session).or_insert(Some(ClusterTime::default()));
         if command.is_empty() && ticket.number == Ticket::END {
-            *known = None;
+            *expiry = None;
         }
-        let (Some(ends), Some(session)) = (known, sessions.open.get(&ticket.session)) else { return false };
-        if session.expires.max(*ends) <= self.time {
+        let (Some(expires), Some(session)) = (expiry, sessions.open.get(&ticket.session)) else {
+            return false;
+        };
+        if session.expires.max(*expires) <= self.time {
             return false;
         }
-        *ends = self.time.after(core::time::Duration::from_millis(session.lifetime));
+        *expires = self.time.after(core::time::Duration::from_millis(session.lifetime));
         command.is_empty()
     }
 }
@@ -63,11 +65,11 @@ mod tests {
     #[test]
     fn lookahead_with_too_many_sessions_restarts_at_the_applied_index() {
         let [applied, last] = [5, 9].map(LogIndex::new);
-        let ends = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
-        let mut lookahead = Lookahead { last, ends, ..Lookahead::default() };
+        let expires = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
+        let mut lookahead = Lookahead { last, expiries: expires, ..Lookahead::default() };
         assert_eq!(lookahead.resume(applied), last);
-        lookahead.ends.insert(LogIndex::new(0), None);
+        lookahead.expiries.insert(LogIndex::new(0), None);
         assert_eq!(lookahead.resume(applied), applied);
-        assert!(lookahead.ends.is_empty());
+        assert!(lookahead.expiries.is_empty());
     }
 }
