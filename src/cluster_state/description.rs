@@ -29,7 +29,10 @@ impl Description {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Description> {
         let (format, bytes) = bytes.split_first()?;
-        (*format == FORMAT).then(|| codec::decode(bytes).ok()).flatten()
+        if *format != FORMAT {
+            return None;
+        }
+        codec::decode(bytes).ok()
     }
 }
 

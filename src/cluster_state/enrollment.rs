@@ -106,12 +106,12 @@ pub(crate) enum EnrollmentResponse {
     Pending,
     Done,
     Refused(JoinRefusal),
-    /// The ID and the certificate of a newcomer, with the addresses of the members.
+    /// The ID and the certificate of a joining node, with the addresses of the members.
     Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
     Preview(Option<ReplacedMember>),
-    /// The leader does not take a member's word that the newcomer has the token. Needs feature level 5.
+    /// The leader requires the signature that proves possession of the token. Needs feature level 5.
     NeedsProof,
 }
 
@@ -276,11 +276,11 @@ impl Enrollment {
             Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
             Change::Create { .. } | Change::Tick => Ok(true),
             Change::Revoke(id) => {
-                let matching = self.tokens.iter().filter(|(key, _)| token_id(key) == *id);
-                matching
-                    .map(|(_, token)| !token.is_revoked)
-                    .max()
-                    .ok_or_else(|| JoinRefusal::Unknown(shown_id(id)))
+                let mut matching = self.tokens.iter().filter(|(key, _)| token_id(key) == *id).peekable();
+                if matching.peek().is_none() {
+                    return Err(JoinRefusal::Unknown(shown_id(id)));
+                }
+                Ok(matching.any(|(_, token)| !token.is_revoked))
             }
             Change::Admit(node, joiner)
                 if Some(*node) <= self.last || self.admission_of(joiner).is_some() =>

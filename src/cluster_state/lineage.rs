@@ -64,7 +64,7 @@ pub(crate) enum Origin {
     Restore,
 }
 
-/// The replicated part of a lineage, apart from the ID.
+/// The replicated part of a lineage, apart from the cluster ID: the recovery epoch, and how it began.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Descent {
     pub(crate) generation: Generation,
@@ -225,8 +225,9 @@ impl Loss {
 
     /// Returns the addresses at which `node` looks for former members.
     pub(crate) fn searched_by(&self, node: NodeId, now: ClusterTime) -> impl Iterator<Item = &PeerName> {
-        let searches = node == self.survivor && now < self.at.after(SEARCH_TIME);
-        self.former.values().filter(move |_| searches)
+        let is_searching = node == self.survivor && now < self.at.after(SEARCH_TIME);
+        let former = if is_searching { Some(&self.former) } else { None };
+        former.into_iter().flat_map(SortedMap::values)
     }
 }
 
@@ -254,7 +255,8 @@ pub(crate) fn last_id_before(index: LogIndex) -> Option<NodeId> {
 
 /// Returns the wall-clock time to which a log has leapt, if it has.
 fn seconds_of_leap(index: LogIndex) -> Option<u64> {
-    Some(index.value() / INDEXES_PER_SECOND).filter(|seconds| *seconds >= SECONDS_LEAPT)
+    let seconds = index.value() / INDEXES_PER_SECOND;
+    (seconds >= SECONDS_LEAPT).then_some(seconds)
 }
 
 #[cfg(test)]

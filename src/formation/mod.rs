@@ -25,7 +25,7 @@
 //!
 //! A node becomes `Formed` only after all voters have pledged the same set, and a pledge is never withdrawn. A `Formed`
 //! node therefore knows that every voter once persisted a pledge. If a `Fresh` node finds a cluster that counts it
-//! among its founding nodes, it must have lost its disk, and it is rejected.
+//! among its initial voters, it must have lost its disk, and it is rejected.
 //!
 //! A wiped node always detects this, because a node pledges only after *every* listed peer has informed this process
 //! that it is not `Formed`. If the node voted before it lost its disk, it voted for or together with a `Formed` peer,
@@ -35,7 +35,7 @@
 //! # A founding record
 //!
 //! `init` writes the state `Pledged({1})` into the new store, before the node ever starts. A node that is restricted to such a
-//! [record](Founding) never pledges itself, so it founds no cluster after it has lost its disk, whoever it can reach.
+//! [record](Founding) never pledges itself, so it bootstraps no cluster after it has lost its disk, whoever it can reach.
 //!
 //! # A node without peers or record
 //!
@@ -196,6 +196,14 @@ enum OwnAddress {
     Proved,
 }
 
+/// What a peer has last reported about itself.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct PeerReport {
+    state: FormationState,
+    /// Voters according to its list of peers; `None` until it has identified all of them.
+    voters: Option<VoterSet>,
+}
+
 /// The sans-IO protocol that bootstraps a new cluster or discovers an existing one to join.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Formation {
@@ -207,15 +215,15 @@ pub struct Formation {
     /// Next state, which is being written to disk.
     recording: Option<FormationState>,
     identified: SortedMap<PeerName, NodeId>,
-    /// Last report of each identified peer: its state, and the voters according to its list of peers.
-    reports: SortedMap<NodeId, (FormationState, Option<VoterSet>)>,
-    /// Member of a cluster that is not a listed peer, and the founding nodes of its cluster. It contacted this node, so
+    /// Last report of each identified peer.
+    reports: SortedMap<NodeId, PeerReport>,
+    /// Member of a cluster that is not a listed peer, and the initial voters of its cluster. It contacted this node, so
     /// it knows it from before.
     claimed_by: Option<(NodeId, VoterSet)>,
     /// Member that treats this node as a member, but has not named its cluster.
     addressed_by: Option<NodeId>,
     own_address: OwnAddress,
-    /// Whether a fresh node may pledge to found a cluster.
+    /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
     /// Time for which the node listens after its address has failed.
     cache_time: Duration,
@@ -236,7 +244,7 @@ pub struct Formation {
 impl Formation {
     /// Starts the protocol from the persisted `state`.
     ///
-    /// `address` is the address that this node advertises. `peers` are the addresses of all other founding nodes, or of
+    /// `address` is the address that this node advertises. `peers` are the addresses of all other initial voters, or of
     /// some members of an existing cluster.
     #[must_use]
     pub fn start(
@@ -286,7 +294,7 @@ impl Formation {
         }
     }
 
-    /// Keeps a fresh node from founding a cluster, unless `founding` is unrestricted.
+    /// Keeps a fresh node from bootstrapping a cluster, unless `founding` is unrestricted.
     pub(crate) fn restricted_to(self, founding: Founding) -> Formation {
         Formation { may_pledge: founding == Founding::Unrestricted, ..self }
     }
@@ -370,7 +378,7 @@ impl Formation {
         &self.state
     }
 
-    /// Returns whether the node may still become a founder of a new cluster.
+    /// Returns whether the node may still become an initial member of a new cluster.
     pub(crate) fn is_founding(&self) -> bool {
         self.state.is_founding()
     }
@@ -407,7 +415,7 @@ impl Formation {
             Ok(None) => self.refusal = None,
             Err(refusal) => {
                 if let Refusal::DiskWiped { theirs, .. } = &refusal {
-                    // This must be durable. Otherwise the node would found a second cluster if it restarted without a
+                    // This must be durable. Otherwise the node would bootstrap a second cluster if it restarted without a
                     // connection to the first. The leader rejects a joining node that has a member's ID and another
                     // disk.
                     let cluster = theirs.clone();
@@ -449,7 +457,7 @@ impl Formation {
             }
             (FormationState::Fresh, initial_voters) => {
                 if let Some((peer, cluster)) = self.cluster_of_peers() {
-                    // The cluster has formed, so each of its founding nodes once had a durable pledge. This node has
+                    // The cluster has formed, so each of its initial voters once had a durable pledge. This node has
                     // none.
                     if cluster.contains(self.id) {
                         return Err(Refusal::DiskWiped { peer, theirs: cluster });
@@ -465,7 +473,10 @@ impl Formation {
                 };
                 let agreed = self.all_list_same_voters(&initial_voters)?;
                 if self.now < self.listens_until {
-                    return self.addressed_by.map_or(Ok(None), |peer| Err(Refusal::KnownAsMember { peer }));
+                    return match self.addressed_by {
+                        Some(peer) => Err(Refusal::KnownAsMember { peer }),
+                        None => Ok(None),
+                    };
                 }
                 match self.own_address {
                     OwnAddress::Assumed | OwnAddress::Proved => {}
@@ -514,27 +525,27 @@ impl Formation {
         Ok(VoterSet::new(names.into_keys().chain([self.id]).collect()))
     }
 
-    /// Returns a peer that belongs to a cluster, and the founding nodes of that cluster. The peer is a listed one, or a
+    /// Returns a peer that belongs to a cluster, and the initial voters of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
     fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
         let mut peers = self.reports.iter();
-        let listed = peers.find_map(|(peer, (standing, _))| Some((*peer, standing.cluster()?.clone())));
+        let listed = peers.find_map(|(peer, report)| Some((*peer, report.state.cluster()?.clone())));
         listed.or_else(|| self.claimed_by.clone())
     }
 
-    /// Draws the token that identifies this disk. It is never 0, which is the founding nodes' token.
+    /// Draws the token that identifies this disk. It is never 0, which is the initial voters' token.
     fn random_token(&mut self) -> Token {
         Token::new(self.token_rng.draw() | 1)
     }
 
-    /// Checks that all other founding nodes list the same voters, or have pledged to them.
+    /// Checks that all other initial voters list the same voters, or have pledged to them.
     fn all_list_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut agreed = BTreeSet::from([self.id]);
-        for (peer, (standing, names)) in &self.reports {
-            let theirs = match standing {
+        for (peer, report) in &self.reports {
+            let theirs = match &report.state {
                 FormationState::Pledged(theirs) => Some(theirs),
-                FormationState::Fresh => names.as_ref(),
-                // The peer is or was part of another cluster, or is joining one, so it founds none.
+                FormationState::Fresh => report.voters.as_ref(),
+                // The peer is or was part of another cluster, or is joining one, so it bootstraps none.
                 FormationState::Formed(_)
                 | FormationState::Joining { .. }
                 | FormationState::Joined { .. }
@@ -556,12 +567,12 @@ impl Formation {
         Ok(ours.voters().iter().all(|voter| agreed.contains(voter)))
     }
 
-    /// Checks that all founding nodes have pledged the same voters as this node, or that one of them has formed the
+    /// Checks that all initial voters have pledged the same voters as this node, or that one of them has formed the
     /// cluster.
     fn all_pledged_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut pledged = BTreeSet::from([self.id]);
-        for (peer, (standing, _)) in &self.reports {
-            match standing {
+        for (peer, report) in &self.reports {
+            match &report.state {
                 FormationState::Formed(theirs) | FormationState::Joined { cluster: theirs, .. }
                     if theirs == ours =>
                 {
@@ -589,27 +600,35 @@ impl Formation {
     fn handle_message(&mut self, from: NodeId, message: Message) {
         let report = match message {
             Message::Greeting { standing, names, .. } => {
-                let answer = Message::Answer { standing: self.state.clone(), names: self.names() };
+                let answer = Message::Answer { standing: self.state.clone(), names: self.reported_voters() };
                 self.outputs.push_back(Output::Send { to: Addressee::Node(from), message: answer });
-                (standing, names)
+                PeerReport { state: standing, voters: names }
             }
-            Message::Answer { standing, names } => (standing, names),
+            Message::Answer { standing, names } => PeerReport { state: standing, voters: names },
         };
-        // Only listed peers take part in founding a cluster, so their list limits the size of `reports`.
+        // Only listed peers take part in the bootstrap, so their list limits the size of `reports`.
         if self.identified.values().any(|node| *node == from) {
             self.reports.insert(from, report);
-        } else if let Some(cluster) = report.0.cluster() {
+        } else if let Some(cluster) = report.state.cluster() {
             self.claimed_by = Some((from, cluster.clone()));
         }
     }
 
-    fn names(&self) -> Option<VoterSet> {
-        self.initial_voters().ok().flatten().filter(|_| self.may_pledge)
+    /// Returns the voters that this node reports to its peers. A node that may not pledge reports none.
+    fn reported_voters(&self) -> Option<VoterSet> {
+        if !self.may_pledge {
+            return None;
+        }
+        self.initial_voters().ok()?
     }
 
     /// Returns the message that tells a peer this node's state, and asks for the peer's.
     pub(crate) fn greeting(&self) -> Message {
-        Message::Greeting { standing: self.state.clone(), names: self.names(), address: self.address.clone() }
+        Message::Greeting {
+            standing: self.state.clone(),
+            names: self.reported_voters(),
+            address: self.address.clone(),
+        }
     }
 
     fn send_greeting(&mut self, name: PeerName) {
@@ -633,7 +652,7 @@ impl Formation {
         if is_done { None } else { Some(self.next_greeting_at) }
     }
 
-    /// Notes which node answers at the own address.
+    /// Handles the identification of the node that answers at this node's own address.
     fn on_own_address_identified(&mut self, node: NodeId) {
         if node != self.id {
             self.own_address = OwnAddress::Unproved { has_failed: true };
@@ -674,7 +693,8 @@ impl Machine for Formation {
             }
             Input::Message { from, message } => self.handle_message(from, message),
             Input::TakenIn => {
-                if let (None, FormationState::Joining { cluster, token, .. }) = (&self.recording, &self.state)
+                if self.recording.is_none()
+                    && let FormationState::Joining { cluster, token, .. } = &self.state
                 {
                     let cluster = cluster.clone();
                     let token = *token;
@@ -719,8 +739,8 @@ impl Machine for Formation {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let is_listening = self.is_listening();
-        self.greeting_deadline().into_iter().chain(is_listening.then_some(self.listens_until)).min()
+        let listening_deadline = self.is_listening().then_some(self.listens_until);
+        self.greeting_deadline().into_iter().chain(listening_deadline).min()
     }
 }
 

@@ -52,7 +52,7 @@ pub enum Refusal {
         /// Voters according to the current list of peers.
         found: VoterSet,
     },
-    /// This node is a founding node of an existing cluster, but its disk was wiped. Under its old ID it could violate a
+    /// This node is an initial voter of an existing cluster, but its disk was wiped. Under its old ID it could violate a
     /// pledge or a vote that it has forgotten.
     #[error(
         "node {peer} belongs to a cluster whose founding nodes {theirs} include this node, but this node's data directory is empty: if this node is still a member, start it with its old data directory; if it was removed or the directory is lost, give it a new id and a certificate for that id"
@@ -60,7 +60,7 @@ pub enum Refusal {
     DiskWiped {
         /// ID of the member that reported this.
         peer: NodeId,
-        /// Founding nodes of the cluster.
+        /// Initial voters of the cluster.
         theirs: VoterSet,
     },
     /// The cluster has a member with this node's ID but a different disk. Under that ID this node could violate a vote
@@ -108,7 +108,7 @@ pub enum Refusal {
     TwoClusters {
         /// ID of a member of the other cluster.
         peer: NodeId,
-        /// Founding nodes of the other cluster.
+        /// Initial voters of the other cluster.
         theirs: VoterSet,
         /// Whether the other cluster is older; `None` if that is not known.
         is_older: Option<bool>,
@@ -118,7 +118,7 @@ pub enum Refusal {
         "this node was started earlier with an empty data directory, although it is one of the founding nodes {theirs} of an existing cluster: if it is still a member, start it with its old data directory; if it was removed or the directory is lost, give it a new id; to bootstrap a new cluster, empty the directory again once no member of the old cluster is left"
     )]
     WasWiped {
-        /// Founding nodes of the cluster.
+        /// Initial voters of the cluster.
         theirs: VoterSet,
     },
     /// This node lists no peers and cannot reach itself at its advertised address. If it used to belong to a cluster,

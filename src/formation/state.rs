@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, Token};
 
-/// The founding nodes of a cluster, as a non-empty sorted set.
+/// The initial voters of a cluster, as a non-empty sorted set.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "Vec<NodeId>", into = "Vec<NodeId>")]
 pub struct VoterSet(Vec<NodeId>);
@@ -56,7 +56,7 @@ impl core::fmt::Display for VoterSet {
     }
 }
 
-/// What entitles a node to found a cluster.
+/// What entitles a node to bootstrap a cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Founding {
@@ -77,11 +77,11 @@ pub enum FormationState {
     Fresh,
     /// The node has pledged to bootstrap a cluster with exactly these voters.
     Pledged(VoterSet),
-    /// The node is a founding node of this cluster.
+    /// The node is an initial voter of this cluster.
     Formed(VoterSet),
     /// The node is asking an existing cluster to admit it.
     Joining {
-        /// Founding nodes of the cluster.
+        /// Initial voters of the cluster.
         cluster: VoterSet,
         /// Token that identifies the disk of this node.
         token: Token,
@@ -90,7 +90,7 @@ pub enum FormationState {
     },
     /// The node was admitted to an existing cluster, or readmitted after disk damage.
     Joined {
-        /// Founding nodes of the cluster.
+        /// Initial voters of the cluster.
         cluster: VoterSet,
         /// Token that identifies the disk with which the node was admitted.
         token: Token,
@@ -102,12 +102,12 @@ pub enum FormationState {
 }
 
 impl FormationState {
-    /// Returns whether a node in this state may still become a founder of a new cluster.
+    /// Returns whether a node in this state may still become an initial member of a new cluster.
     pub(crate) fn is_founding(&self) -> bool {
         matches!(self, FormationState::Fresh | FormationState::Pledged(_))
     }
 
-    /// Returns the founding nodes of the node's cluster, or `None` if it belongs to no cluster.
+    /// Returns the initial voters of the node's cluster, or `None` if it belongs to no cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<&VoterSet> {
         match self {

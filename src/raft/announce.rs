@@ -43,9 +43,12 @@ impl Announcement {
 
     /// Follows the log and the time.
     pub(super) fn update(&mut self, now: Instant, raft: &raft::Raft<Log>) {
-        let commit = raft.raft_log.committed;
-        *self = match (core::mem::take(self), commit == raft.raft_log.last_index()) {
-            _ if raft.state != StateRole::Leader => Announcement::NotLeading,
+        if raft.state != StateRole::Leader {
+            *self = Announcement::NotLeading;
+            return;
+        }
+        let is_all_committed = raft.raft_log.committed == raft.raft_log.last_index();
+        *self = match (core::mem::take(self), is_all_committed) {
             (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
             (Announcement::Committed { since, .. }, false) => {
                 Announcement::Replicating { was_idle: since + LINGER <= now }
@@ -65,10 +68,14 @@ impl Announcement {
     pub(super) fn send(&mut self, raft: &mut raft::Raft<Log>) -> bool {
         let Announcement::Committed { informed: Some(informed), .. } = self else { return false };
         let commit = raft.raft_log.committed;
-        let caught_up =
-            raft.prs().iter().filter(|(node, progress)| **node != raft.id && progress.matched == commit);
-        let uninformed: Vec<u64> =
-            caught_up.map(|(node, _)| *node).filter(|node| informed.insert(*node)).collect();
+        let mut uninformed = Vec::new();
+        for (node, progress) in raft.prs().iter() {
+            let is_caught_up = *node != raft.id && progress.matched == commit;
+            if is_caught_up && !informed.contains(node) {
+                uninformed.push(*node);
+            }
+        }
+        informed.extend(&uninformed);
         for to in uninformed.iter().copied() {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);

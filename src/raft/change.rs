@@ -161,8 +161,8 @@ impl Raft {
     /// Until the transfer times out, the leader appends nothing and asks no other voter, because two voters that
     /// were asked would depose each other.
     pub(super) fn handle_hand_over(&mut self, to: NodeId) {
-        let is_leader = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
-        if is_leader && to != self.id() && self.membership().is_voter(to) {
+        let can_transfer = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
+        if can_transfer && to != self.id() && self.membership().is_voter(to) {
             self.raw.transfer_leader(to.value());
             self.clock.on_transfer_start();
         }

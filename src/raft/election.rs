@@ -14,11 +14,11 @@
 //! would then depend on chance.
 //!
 //! *Ticks.* Between two events a tick only increases a counter. So ticks are not delivered on time. A tick that
-//! is due but not delivered is *owed*, and all owed ticks are *paid* together: just before a message is
+//! is due stays pending, and all pending ticks are delivered together: just before a message is
 //! handled, because leases compare the counter, or when a tick is due that has an effect. The deadline of the
 //! machine is that tick, so an idle follower sleeps for a whole timeout.
 //!
-//! After a pause of the process, at most the ticks of one longest timeout are paid. A node that was suspended
+//! After a pause of the process, at most the ticks of one longest timeout are delivered. A node that was suspended
 //! for an hour must not go through all timeouts of that hour at once.
 //!
 //! *Slow disks.* An election takes two syncs in a row, that of the candidate and that of a voter. If they take longer than
@@ -35,6 +35,7 @@ use core::time::Duration;
 use raft::{RawNode, StateRole};
 use serde::{Deserialize, Serialize};
 
+use super::io::SoftState;
 use super::log::Log;
 use super::quiet::HeartbeatRound;
 use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
@@ -97,7 +98,7 @@ pub(super) struct ElectionClock {
     /// Current election timeout, in ticks.
     timeout: usize,
     /// Term, role and leader for which the timeout was drawn.
-    timeout_chosen_for: (u64, StateRole, u64),
+    timeout_chosen_for: SoftState,
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
     vote_sync: VoteSync,
@@ -200,7 +201,7 @@ impl ElectionClock {
         }
     }
 
-    /// Pays the owed ticks that have no effect, so that the counters of raft-rs are up to date.
+    /// Delivers the pending ticks that have no effect, so that the counters of raft-rs are up to date.
     pub(super) fn deliver_quiet_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>) {
         if now < self.ticked_until + TICK {
             return;
@@ -212,10 +213,10 @@ impl ElectionClock {
         }
     }
 
-    /// Pays all owed ticks, or after a long pause those of the longest timeout.
+    /// Delivers all pending ticks, or after a long pause those of the longest timeout.
     ///
     /// If `may_campaign` is false, the tick that would start a campaign is skipped. It is false while a promise to
-    /// the leader holds: after a pause, the owed ticks of the pause would otherwise start a campaign just after a
+    /// the leader holds: after a pause, the ticks of the pause would otherwise start a campaign just after a
     /// heartbeat. It is also false while committed entries are still to be output, because raft-rs would copy them
     /// to search them for changes of the membership. Returns whether such a tick was skipped.
     pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) -> bool {
@@ -334,8 +335,8 @@ fn ticks(count: u64) -> Duration {
     TICK.saturating_mul(saturating_u32(count))
 }
 
-fn soft_state(raw: &RawNode<Log>) -> (u64, StateRole, u64) {
-    (raw.raft.term, raw.raft.state, raw.raft.leader_id)
+fn soft_state(raw: &RawNode<Log>) -> SoftState {
+    SoftState::of(&raw.raft)
 }
 
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.

@@ -163,18 +163,24 @@ impl Entries {
             return self.truncate(0);
         }
         let removed_prefix = self.removed_prefix + count;
-        let removed = self.chunks.drain(..removed_prefix / CHUNK_ENTRIES);
-        self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
+        for chunk in self.chunks.drain(..removed_prefix / CHUNK_ENTRIES) {
+            self.bytes -= chunk.bytes;
+            self.garbage.push(chunk);
+        }
         self.removed_prefix = removed_prefix % CHUNK_ENTRIES;
         // The removed entries of a chunk that is still needed stay, but without their content.
-        let Some(first) = self.chunks.front_mut().filter(|_| self.removed_prefix > 0) else { return };
+        if self.removed_prefix == 0 {
+            return;
+        }
+        let Some(first) = self.chunks.front_mut() else { return };
         if first.bytes > FREED_BYTES_PER_STEP {
             self.garbage.push(Arc::clone(first));
         }
         let first = Arc::make_mut(first);
         for entry in first.entries.iter_mut().take(self.removed_prefix) {
             let length = size_of_entry(entry);
-            drop((entry.take_data(), entry.take_context()));
+            drop(entry.take_data());
+            drop(entry.take_context());
             first.bytes -= length - size_of_entry(entry);
             self.bytes -= length - size_of_entry(entry);
         }
@@ -192,8 +198,10 @@ impl Entries {
             return;
         }
         let end = length + self.removed_prefix;
-        let removed = self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..);
-        self.garbage.extend(removed.inspect(|chunk| self.bytes -= chunk.bytes));
+        for chunk in self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..) {
+            self.bytes -= chunk.bytes;
+            self.garbage.push(chunk);
+        }
         if let Some(last) = self.chunks.back_mut() {
             let last = Arc::make_mut(last);
             let removed_bytes: u64 =

@@ -256,6 +256,6 @@ fn is_consistent(position: Position) -> bool {
     (position.index == LogIndex::new(0)) == (position.term == Term::new(0))
 }
 
-fn require(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(otherwise) }
+fn require(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if condition { Ok(()) } else { Err(refusal) }
 }

@@ -38,9 +38,9 @@ use super::message::Position;
 use super::outstanding::Outstanding;
 use super::promise::Promise;
 use super::read::ReadRounds;
-use super::ready::COMMITTED_BYTES_AT_ONCE;
+use super::ready::{COMMITTED_BYTES_AT_ONCE, PendingSnapshotRecord, TermAndVote};
 use super::{Indexes, Raft, ReadyNumber, Role, SoftState, Timing, configure, logger};
-use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::raft::Refusal;
@@ -61,18 +61,17 @@ pub struct Image {
     /// leadership.
     progress: SortedMap<NodeId, ProgressImage>,
     votes: SortedMap<NodeId, bool>,
-    /// Reads that no majority has confirmed yet, in order: their context, their index, and the nodes that have
-    /// confirmed them.
-    pending_reads: Vec<(Vec<u8>, LogIndex, BTreeSet<NodeId>)>,
+    /// Reads that no majority has confirmed yet, in order.
+    pending_reads: Vec<PendingRead>,
     clock: ClockImage,
     now: Instant,
-    term_and_vote: (Term, Option<NodeId>),
+    term_and_vote: TermAndVote,
     pending_vote: Option<ReadyNumber>,
     pending_append: Option<ReadyNumber>,
     outstanding: Outstanding,
     reads: ReadRounds,
     promise: Promise,
-    pending_snapshot_record: Option<(ReadyNumber, LogIndex)>,
+    pending_snapshot_record: Option<PendingSnapshotRecord>,
     unapplied_changes: VecDeque<(Position, Change)>,
     /// Index up to which the caller may read entries, if it reads them itself.
     applicable: Option<u64>,
@@ -80,6 +79,14 @@ pub struct Image {
     last_answered_heartbeat: SortedMap<NodeId, Instant>,
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
+}
+
+/// A read index request in raft-rs.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct PendingRead {
+    context: Vec<u8>,
+    index: LogIndex,
+    confirmed_by: BTreeSet<NodeId>,
 }
 
 /// Counters of raft-rs that appear nowhere else in the image.
@@ -137,7 +144,11 @@ impl Raft {
         let progress = raft.prs().iter().map(|(id, progress)| (node(id), ProgressImage::of(progress)));
         let pending = raft.read_only.read_index_queue.iter().map(|context| {
             let pending = &raft.read_only.pending_read_index[context];
-            (context.clone(), LogIndex::new(pending.index), pending.acks.iter().map(node).collect())
+            PendingRead {
+                context: context.clone(),
+                index: LogIndex::new(pending.index),
+                confirmed_by: pending.acks.iter().map(node).collect(),
+            }
         });
         Some(Image {
             id: self.id(),
@@ -223,8 +234,11 @@ impl Image {
     /// Makes a node with this membership. A leader is elected on the log as it was at its election.
     fn new_raw_node(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
         let is_leader = self.soft_state.role == Role::Leader;
-        let first = self.log.first_index_of_term(self.soft_state.term).filter(|_| is_leader);
-        let tail = first.map_or(self.log.last(), |first| first - 1);
+        let first_of_term = self.log.first_index_of_term(self.soft_state.term);
+        let tail = match first_of_term {
+            Some(first) if is_leader => first - 1,
+            Some(_) | None => self.log.last(),
+        };
         let commit = LogIndex::new(self.indexes.commit.value().min(tail));
         let log = self.log.prefix(tail, self.soft_state.term, self.vote, commit);
         let applied = LogIndex::new(self.indexes.applied.value().min(tail));
@@ -292,7 +306,7 @@ impl Image {
             let progress = members.get_mut(node.value()).expect("the log tells the same members");
             image.write_to(progress, capacity);
         }
-        for (context, index, confirmed_by) in &self.pending_reads {
+        for PendingRead { context, index, confirmed_by } in &self.pending_reads {
             let mut request = eraftpb::Message::default();
             request.set_msg_type(MessageType::MsgReadIndex);
             let data = context.clone().into();

@@ -244,6 +244,16 @@ pub struct SoftState {
     pub leader: Option<NodeId>,
 }
 
+impl SoftState {
+    pub(super) fn of(raft: &raft::Raft<impl raft::Storage>) -> SoftState {
+        SoftState {
+            role: Role::of(raft.state),
+            term: Term::new(raft.term),
+            leader: NodeId::new(raft.leader_id),
+        }
+    }
+}
+
 /// Progress of a node's log. All indexes are inclusive.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Indexes {

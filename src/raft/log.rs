@@ -195,12 +195,15 @@ impl Log {
         let skip = to_usize(skip);
         let wanted = self.entries.from(skip).take_while(|entry| entry.index <= to.value()).take(limit);
         let mut total_bytes = 0_usize;
-        let mut fits = |entry: &Entry| {
-            let is_first = total_bytes == 0;
+        let mut entries = Vec::new();
+        for entry in wanted.cloned().map(Entry::from_raft) {
             total_bytes = total_bytes.saturating_add(entry.length().max(1));
-            is_first || total_bytes <= bytes
-        };
-        wanted.cloned().map(Entry::from_raft).take_while(|entry| fits(entry)).collect()
+            if !entries.is_empty() && total_bytes > bytes {
+                break;
+            }
+            entries.push(entry);
+        }
+        entries
     }
 
     /// Returns the changes of the membership in `from..=to` that are in memory.
@@ -240,12 +243,12 @@ impl Log {
 
     /// Returns the last command, if it is among the last entries.
     pub(super) fn last_command(&self) -> Option<Bytes> {
-        let last =
+        let mut last =
             (0..self.entries.len()).rev().take(COMMAND_SEARCH_ENTRIES).filter_map(|at| self.entries.get(at));
         let is_command = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
         };
-        last.into_iter().find(is_command).map(|entry| from_field(entry.data.clone()))
+        last.find(is_command).map(|entry| from_field(entry.data.clone()))
     }
 
     /// Returns the index of the last entry.
@@ -285,8 +288,8 @@ impl Storage for Log {
         if is_exhausted && low == self.usage.end.get() {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
-        let wanted =
-            end.saturating_sub(start).min(if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX });
+        let entries_max = if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX };
+        let wanted = end.saturating_sub(start).min(entries_max);
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         let mut bytes = 0_u64;

@@ -84,6 +84,7 @@ use self::outstanding::Outstanding;
 use self::promise::Promise;
 use self::quiet::HeartbeatRound;
 use self::read::ReadRounds;
+use self::ready::{PendingSnapshotRecord, TermAndVote};
 use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
 use crate::base::machine::Machine;
 use crate::base::primitives::to_usize;
@@ -138,7 +139,7 @@ pub struct Raft {
     outputs: VecDeque<Output>,
     soft_state: SoftState,
     /// Term and vote in the last `Ready`.
-    term_and_vote: (Term, Option<NodeId>),
+    term_and_vote: TermAndVote,
     /// Last `Ready` that changed the term or the vote, until it is durable.
     pending_vote: Option<ReadyNumber>,
     /// Last `Ready` that appended entries, until it is durable.
@@ -148,9 +149,7 @@ pub struct Raft {
     promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
     installing: Option<Snapshot>,
-    /// `Ready` of a snapshot whose record is not known to be durable, and the persisted index to report until
-    /// it is.
-    pending_snapshot_record: Option<(ReadyNumber, LogIndex)>,
+    pending_snapshot_record: Option<PendingSnapshotRecord>,
     /// Committed changes of the membership that the state machine has not reached yet.
     unapplied_changes: VecDeque<(Position, Change)>,
     /// Whether committed entries are left after this step. The next step is then due at once.
@@ -211,7 +210,7 @@ impl Raft {
             now,
             outputs: VecDeque::new(),
             soft_state,
-            term_and_vote: (hard_state.term, hard_state.vote),
+            term_and_vote: TermAndVote { term: hard_state.term, vote: hard_state.vote },
             pending_vote: None,
             pending_append: None,
             outstanding: Outstanding::default(),
@@ -232,7 +231,7 @@ impl Raft {
         })
     }
 
-    /// Returns the role, the term and the leader.
+    /// Returns the soft state: the role, the term and the leader.
     #[must_use]
     #[doc(alias("role", "leader", "soft_state"))]
     pub fn standing(&self) -> SoftState {
@@ -253,7 +252,7 @@ impl Raft {
             last: LogIndex::new(log.last_index()),
             persisted: self
                 .pending_snapshot_record
-                .map_or(LogIndex::new(log.persisted), |(_, before)| before),
+                .map_or(LogIndex::new(log.persisted), |pending| pending.persisted_before),
             commit: LogIndex::new(log.committed),
             applied: LogIndex::new(log.applied),
         }
@@ -344,9 +343,8 @@ impl Raft {
             return;
         }
         let Indexes { commit, applied, .. } = self.indexes();
-        if message.body == Body::TimeoutNow
-            && commit.value().saturating_sub(applied.value()) > SUCCESSOR_BACKLOG_MAX
-        {
+        let backlog = commit.value().saturating_sub(applied.value());
+        if message.body == Body::TimeoutNow && backlog > SUCCESSOR_BACKLOG_MAX {
             return;
         }
         self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
@@ -361,7 +359,7 @@ impl Raft {
     fn learn_commit(&mut self, message: &Message) {
         let raft = &mut self.raw.raft;
         let is_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
-        if let (Body::HeartbeatResponse { commit, .. }, true) = (&message.body, is_own_follower) {
+        if is_own_follower && let Body::HeartbeatResponse { commit, .. } = &message.body {
             raft.raft_log.commit_to(commit.value());
         }
     }
@@ -438,14 +436,12 @@ impl Raft {
     fn handle_persisted(&mut self, number: ReadyNumber) {
         let raft_number = self.outstanding.mark_durable(number);
         self.raw.on_persist_ready(raft_number);
-        self.pending_vote = self.pending_vote.filter(|pending_vote| *pending_vote > number);
+        self.pending_vote = self.pending_vote.filter(|ready| *ready > number);
         if self.pending_vote.is_none() {
             self.clock.on_vote_durable(self.now);
         }
-        self.pending_append = self.pending_append.filter(|pending_append| *pending_append > number);
-        self.pending_snapshot_record = self
-            .pending_snapshot_record
-            .filter(|(pending_snapshot_record, _)| *pending_snapshot_record > number);
+        self.pending_append = self.pending_append.filter(|ready| *ready > number);
+        self.pending_snapshot_record = self.pending_snapshot_record.filter(|pending| pending.ready > number);
     }
 
     fn set_time(&mut self, now: Instant) {
@@ -454,9 +450,7 @@ impl Raft {
     }
 
     fn update_soft_state(&mut self) {
-        let raft = &self.raw.raft;
-        let role = Role::of(raft.state);
-        let soft_state = SoftState { role, term: Term::new(raft.term), leader: NodeId::new(raft.leader_id) };
+        let soft_state = SoftState::of(&self.raw.raft);
         if soft_state != self.soft_state {
             let stays_leader = soft_state.role == Role::Leader && soft_state.term == self.soft_state.term;
             self.soft_state = soft_state;
@@ -509,14 +503,14 @@ impl Raft {
         has_sent
     }
 
-    /// Skips the first election timeout of a cluster's only founding node, which has no leader or rival to wait for.
+    /// Skips the first election timeout of a cluster's only initial voter, which has no leader or rival to wait for.
     pub(crate) fn campaign_if_alone(&mut self) {
         if self.raw.raft.prs().is_singleton() {
             self.clock.expire(&mut self.raw);
         }
     }
 
-    /// Shortens the first election timeout of a founding node.
+    /// Shortens the first election timeout of an initial voter.
     pub(crate) fn campaign_after(&mut self, delay: Duration) {
         self.clock.shorten(&mut self.raw, delay);
     }
@@ -569,8 +563,11 @@ impl Machine for Raft {
             }
         }
         // Announcements come last, so that they do not delay the answers to the committed commands.
-        if self.outputs.is_empty() && self.announce() {
-            return self.poll();
+        if self.outputs.is_empty() {
+            let has_announced = self.announce();
+            if has_announced {
+                return self.poll();
+            }
         }
         self.outputs.pop_front()
     }

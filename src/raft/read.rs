@@ -3,8 +3,8 @@
 //! A leader cannot simply answer from its own state, because another leader may have replaced it without its
 //! knowledge. So it records its commit index and asks a majority whether it is still the leader. Then any node
 //! that has applied that index may serve the read (Raft thesis §6.4). One round serves all reads that were
-//! queued when it began. The question travels in the context of heartbeats, so the next heartbeat repeats a
-//! question that was lost.
+//! queued when it began. The request travels in the context of heartbeats, so the next heartbeat repeats a
+//! request that was lost.
 //!
 //! Two traps:
 //!
@@ -27,8 +27,15 @@ use crate::base::id::{BootId, LogIndex, NodeId};
 pub(super) struct ReadRounds {
     node: NodeId,
     boot: BootId,
-    /// Number of the round, chosen by the caller, and whether it was passed to raft-rs.
-    round: Option<(u64, bool)>,
+    round: Option<Round>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Round {
+    /// Chosen by the caller.
+    number: u64,
+    /// Whether the round was passed to raft-rs.
+    is_requested: bool,
 }
 
 impl ReadRounds {
@@ -46,31 +53,33 @@ impl ReadRounds {
         if raw.raft.state != raft::StateRole::Leader {
             return Some(Output::ReadLost { round });
         }
-        self.round = Some((round, false));
+        self.round = Some(Round { number: round, is_requested: false });
         self.request_confirmation(raw);
         None
     }
 
     /// Asks the majority, as soon as an entry of this leader's term is committed.
     pub(super) fn request_confirmation(&mut self, raw: &mut RawNode<Log>) {
-        if let Some((round, false)) = self.round
+        if let Some(Round { number, is_requested: false }) = self.round
             && raw.raft.commit_to_current_term()
         {
-            self.round = Some((round, true));
-            raw.read_index(self.context(round).to_vec());
+            self.round = Some(Round { number, is_requested: true });
+            raw.read_index(self.context(number).to_vec());
         }
     }
 
     /// Ends the round, after a majority has confirmed that this node was the leader when it recorded `index`.
     pub(super) fn confirm(&mut self, context: &[u8], index: LogIndex) -> Option<Output> {
-        let (round, _) =
-            self.round.filter(|(round, is_asked)| *is_asked && self.context(*round) == context)?;
+        let round = self.round?;
+        if !round.is_requested || self.context(round.number) != context {
+            return None;
+        }
         self.round = None;
-        Some(Output::ReadAt { round, index })
+        Some(Output::ReadAt { round: round.number, index })
     }
 
     /// Ends the round without a result: another one replaces it, or this node is no longer the leader of the same term.
     pub(super) fn abort(&mut self) -> Option<Output> {
-        self.round.take().map(|(round, _)| Output::ReadLost { round })
+        self.round.take().map(|round| Output::ReadLost { round: round.number })
     }
 }

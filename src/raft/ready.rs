@@ -25,8 +25,9 @@
 //! checks the work after each entry, and [postpones](Raft::postpone) those that no longer fit into the step.
 
 use raft::eraftpb::{self, MessageType};
+use serde::{Deserialize, Serialize};
 
-use super::message::{Content, Entry, HardState, Message};
+use super::message::{Content, Entry, HardState, Message, Snapshot};
 use super::{Output, Persist, Raft, ReadyNumber};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
@@ -38,6 +39,25 @@ pub(super) const COMMITTED_BYTES_AT_ONCE: u64 = 16 * 1024;
 const WORK_PER_STEP: usize = 2048;
 /// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
 const ENTRIES_AT_ONCE: usize = 128;
+
+/// Backlog of committed entries above which a node does not campaign.
+const BACKLOG_MAX: usize = 4 * WORK_PER_STEP;
+
+/// The part of the hard state that must be durable before a message is sent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct TermAndVote {
+    pub(super) term: Term,
+    pub(super) vote: Option<NodeId>,
+}
+
+/// The record of an installed snapshot, while it is not known to be durable.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct PendingSnapshotRecord {
+    /// `Ready` that writes the record.
+    pub(super) ready: ReadyNumber,
+    /// Persisted index to report until then.
+    pub(super) persisted_before: LogIndex,
+}
 
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
@@ -51,13 +71,8 @@ impl Raft {
             let number = self.outstanding.push(ready.number(), end);
             let snapshot = self.installing.take();
             if let Some(snapshot) = &snapshot {
-                let before = self.raw.raft.raft_log.persisted.min(self.raw.store().start().index.value());
-                let before = self.pending_snapshot_record.map_or(LogIndex::new(before), |(_, before)| before);
-                self.pending_snapshot_record = Some((number, before));
                 assert_eq!(ready.snapshot().get_metadata().index, snapshot.at.index.value(), "it was taken");
-                self.raw.mut_store().replace(snapshot);
-                self.unapplied_changes.retain(|(at, _)| at.index > snapshot.at.index);
-                self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
+                self.replace_log(number, snapshot);
             }
             let installed = snapshot.as_ref().map(|snapshot| snapshot.at.index);
             self.raw.mut_store().append(&entries);
@@ -86,7 +101,11 @@ impl Raft {
             let committed = ready.take_committed_entries();
             let end = committed.last().map(|last| last.index);
             let has_more = end.is_some_and(|end| self.raw.raft.raft_log.has_next_entries_since(end));
-            self.returned_commit = end.or(installed.map(LogIndex::value)).unwrap_or(self.returned_commit);
+            if let Some(end) = end {
+                self.returned_commit = end;
+            } else if let Some(index) = installed {
+                self.returned_commit = index.value();
+            }
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
             self.track_changes(&committed);
             if self.is_read_by_caller {
@@ -109,6 +128,18 @@ impl Raft {
                 break;
             }
         }
+    }
+
+    /// Replaces the log by a snapshot, whose record the `Ready` with this number writes.
+    fn replace_log(&mut self, number: ReadyNumber, snapshot: &Snapshot) {
+        let persisted_before = match self.pending_snapshot_record {
+            Some(pending) => pending.persisted_before,
+            None => LogIndex::new(self.raw.raft.raft_log.persisted).min(self.raw.store().start().index),
+        };
+        self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: number, persisted_before });
+        self.raw.mut_store().replace(snapshot);
+        self.unapplied_changes.retain(|(at, _)| at.index > snapshot.at.index);
+        self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
     }
 
     /// Outputs the next committed entries, at most as many as fit into this step.
@@ -145,7 +176,7 @@ impl Raft {
     /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
     pub(super) fn is_far_behind(&self) -> bool {
         let backlog = self.returned_commit.saturating_sub(self.raw.raft.raft_log.applied);
-        self.is_read_by_caller && usize::try_from(backlog).is_ok_and(|backlog| backlog > 4 * WORK_PER_STEP)
+        self.is_read_by_caller && usize::try_from(backlog).is_ok_and(|backlog| backlog > BACKLOG_MAX)
     }
 
     /// Begins a step: resets its count of work.
@@ -170,7 +201,8 @@ impl Raft {
         let raft = &self.raw.raft;
         let is_durable =
             raft.raft_log.unstable_entries().is_empty() && raft.raft_log.unstable_snapshot().is_none();
-        let is_vote_unchanged = self.term_and_vote == (Term::new(raft.term), NodeId::new(raft.vote));
+        let is_vote_unchanged =
+            self.term_and_vote == TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) };
         !is_durable || !is_vote_unchanged || !raft.msgs.is_empty() || !raft.read_states.is_empty()
     }
 
@@ -192,9 +224,9 @@ impl Raft {
     /// Remembers a `Ready` that changes the term or the vote until it is durable.
     fn track_vote_write(&mut self, number: ReadyNumber, hard_state: Option<HardState>) {
         let Some(hard_state) = hard_state else { return };
-        let ballot = (hard_state.term, hard_state.vote);
-        if ballot != self.term_and_vote {
-            self.term_and_vote = ballot;
+        let term_and_vote = TermAndVote { term: hard_state.term, vote: hard_state.vote };
+        if term_and_vote != self.term_and_vote {
+            self.term_and_vote = term_and_vote;
             self.pending_vote = Some(number);
             self.clock.on_vote_write(self.now);
         }

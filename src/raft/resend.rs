@@ -37,7 +37,7 @@ impl Raft {
     /// Passes a message to raft-rs that the guard has accepted.
     pub(super) fn step(&mut self, from: NodeId, message: Message) {
         let is_heartbeat = matches!(message.body, Body::HeartbeatResponse { .. });
-        let is_first = is_heartbeat && self.record_heartbeat_response(from);
+        let is_first = if is_heartbeat { self.record_heartbeat_response(from) } else { false };
         if is_heartbeat && message.term.value() == self.raw.raft.term {
             self.clock.round.record_response(from.value());
         }
@@ -45,10 +45,11 @@ impl Raft {
             return;
         }
         // The fence or its answer may be lost.
-        if is_first
-            && self.fences.get(&from).copied().is_some_and(|fence| !self.send_empty(from, fence.value()))
-        {
-            self.fences.remove(&from);
+        if is_first && let Some(fence) = self.fences.get(&from).copied() {
+            let is_sent = self.send_empty(from, fence.value());
+            if !is_sent {
+                self.fences.remove(&from);
+            }
         }
         let end = if let Body::AppendAccepted { index, .. } = message.body { Some(index) } else { None };
         let withheld = if is_heartbeat { self.withhold_entries(from) } else { None };
@@ -83,21 +84,27 @@ impl Raft {
             return true;
         }
         let sent = progress.next_idx - 1;
-        if fence.is_none() && index.value() < sent && self.send_empty(from, sent) {
-            self.fences.insert(from, LogIndex::new(sent));
+        if fence.is_none() && index.value() < sent {
+            let is_sent = self.send_empty(from, sent);
+            if is_sent {
+                self.fences.insert(from, LogIndex::new(sent));
+            }
         }
         fence.is_none()
     }
 
     fn progress_of(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
-        let is_leader = self.raw.raft.state == StateRole::Leader;
-        is_leader.then(|| self.raw.raft.mut_prs().get_mut(follower.value())).flatten()
+        if self.raw.raft.state != StateRole::Leader {
+            return None;
+        }
+        self.raw.raft.mut_prs().get_mut(follower.value())
     }
 
-    /// Returns whether a follower has not responded since the last periodic heartbeat, and notes that it has now.
+    /// Records a follower's response. Returns whether it is the first since the last periodic heartbeat.
     fn record_heartbeat_response(&mut self, from: NodeId) -> bool {
         let heartbeat = self.clock.last_heartbeat(&self.raw);
-        self.last_answered_heartbeat.insert(from, heartbeat) != Some(heartbeat)
+        let previous = self.last_answered_heartbeat.insert(from, heartbeat);
+        previous != Some(heartbeat)
     }
 
     /// Keeps raft-rs from sending entries to a follower that owes an answer. Returns the state to restore
@@ -110,8 +117,10 @@ impl Raft {
         let progress = self.progress_of(from)?;
         let needs_snapshot = progress.next_idx < first;
         let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
-        (awaits_response && !needs_snapshot)
-            .then(|| mem::replace(&mut progress.state, ProgressState::Snapshot))
+        if !awaits_response || needs_snapshot {
+            return None;
+        }
+        Some(mem::replace(&mut progress.state, ProgressState::Snapshot))
     }
 
     fn resume_sending(&mut self, to: NodeId, state: ProgressState) {
@@ -131,11 +140,10 @@ impl Raft {
     /// Sends an append without entries after this index. Returns `false` if the log no longer has that entry.
     fn send_empty(&mut self, to: NodeId, index: u64) -> bool {
         let raft = &mut self.raw.raft;
-        let Some(log_term) =
-            raft.raft_log.term(index).ok().filter(|term| *term > 0 && raft.state == StateRole::Leader)
-        else {
+        let Ok(log_term) = raft.raft_log.term(index) else { return false };
+        if log_term == 0 || raft.state != StateRole::Leader {
             return false;
-        };
+        }
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         message.from = raft.id;
@@ -152,7 +160,8 @@ impl Raft {
     fn resend_if_lost(&mut self, to: NodeId, end: LogIndex) {
         let Some(progress) = self.progress_of(to) else { return };
         let is_lost = progress.state == ProgressState::Probe && progress.next_idx == end.value() + 1;
-        if is_lost && mem::take(&mut progress.paused) {
+        if is_lost && progress.paused {
+            progress.paused = false;
             self.raw.raft.send_append(to.value());
         }
     }

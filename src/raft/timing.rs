@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::election::{TICK, in_ticks};
 
+/// Upper bound of the longest election timeout.
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_hours(1);
+
 /// The election timeout and heartbeat interval of a Raft group. All voters should use the same values.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Timing {
@@ -78,7 +81,7 @@ impl Timing {
         if heartbeat < TICK {
             return Err(TimingError::HeartbeatTooShort(heartbeat));
         }
-        if longest > Duration::from_secs(3600) {
+        if longest > ELECTION_TIMEOUT_MAX {
             return Err(TimingError::TooLong(longest));
         }
         if in_ticks(shortest) >= in_ticks(longest) {

@@ -42,43 +42,60 @@ pub enum AddressConflict {
     },
 }
 
-fn conflict(first: (NodeId, &PeerName), second: (NodeId, &PeerName)) -> Option<AddressConflict> {
-    if first.0 == second.0 {
+#[derive(Clone, Copy)]
+struct Member<'a> {
+    node: NodeId,
+    address: &'a PeerName,
+}
+
+fn conflict(first: Member<'_>, second: Member<'_>) -> Option<AddressConflict> {
+    if first.node == second.node {
         return None;
     }
-    if first.1 == second.1 {
-        return Some(AddressConflict::Shared { first: first.0, second: second.0, address: first.1.clone() });
+    if first.address == second.address {
+        return Some(AddressConflict::Shared {
+            first: first.node,
+            second: second.node,
+            address: first.address.clone(),
+        });
     }
-    let ((node, address), (other, other_address)) = match (first.1.is_local(), second.1.is_local()) {
+    let (local, remote) = match (first.address.is_local(), second.address.is_local()) {
         (true, false) => (first, second),
         (false, true) => (second, first),
         (true, true) | (false, false) => return None,
     };
-    let address = address.clone();
-    let other_address = other_address.clone();
-    Some(AddressConflict::Local { node, address, other, other_address })
+    Some(AddressConflict::Local {
+        node: local.node,
+        address: local.address.clone(),
+        other: remote.node,
+        other_address: remote.address.clone(),
+    })
 }
 
 impl Directory {
     /// Returns the first conflict between the address of `node` and that of another member.
     #[must_use]
     pub fn conflict_of(&self, node: NodeId) -> Option<AddressConflict> {
-        let address = &self.find(node)?.address;
-        self.iter().find_map(|(other, listing)| conflict((other, &listing.address), (node, address)))
+        let member = Member { node, address: &self.find(node)?.address };
+        self.members().find_map(|other| conflict(other, member))
     }
 
     /// Returns up to eight address conflicts, at most one for each member.
     #[must_use]
     pub fn conflicts(&self) -> Vec<AddressConflict> {
-        let members = || self.iter().map(|(node, listing)| (node, &listing.address));
-        let remote = members().find(|(_, address)| !address.is_local());
-        let mut earlier = SortedMap::new();
-        let conflicts = members().filter_map(|member| {
-            let shared = earlier.insert(member.1, member).and_then(|first| conflict(first, member));
-            let is_local = member.1.is_local();
-            shared.or_else(|| conflict(member, remote.filter(|_| is_local)?))
+        let remote = self.members().find(|member| !member.address.is_local());
+        let mut by_address = SortedMap::new();
+        let conflicts = self.members().filter_map(|member| {
+            if let Some(earlier) = by_address.insert(member.address, member) {
+                return conflict(earlier, member);
+            }
+            if member.address.is_local() { conflict(member, remote?) } else { None }
         });
         conflicts.take(SHOWN_MAX).collect()
+    }
+
+    fn members(&self) -> impl Iterator<Item = Member<'_>> {
+        self.iter().map(|(node, listing)| Member { node, address: &listing.address })
     }
 }
 

@@ -17,7 +17,7 @@ use crate::base::sorted_map::SortedMap;
 
 pub use self::conflict::AddressConflict;
 
-/// Directory entry of a member.
+/// A member record: the directory entry of a member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Listing {
     /// Address at which the other members reach it.

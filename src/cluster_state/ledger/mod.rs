@@ -235,7 +235,8 @@ impl ClusterState {
 
     /// Returns the time at which the next session ends, if the leader must append an entry for that.
     pub(crate) fn next_end(&self) -> Option<ClusterTime> {
-        self.sessions.next_end().filter(|_| self.metadata.feature_level() >= LEASES)
+        let next = self.sessions.next_end()?;
+        (self.metadata.feature_level() >= LEASES).then_some(next)
     }
 
     /// Applies a membership change by deleting the removed members from the directory.
@@ -263,7 +264,7 @@ impl ClusterState {
         let generation = earlier.next_generation(at, succession, nonce);
         let assigns_ids = self.enrollment != Enrollment::default()
             || earlier.loss.as_ref().is_some_and(|loss| loss.last_assigned.is_some());
-        let last_assigned = last_id_before(at).max(self.enrollment.last).filter(|_| assigns_ids);
+        let last_assigned = if assigns_ids { last_id_before(at).max(self.enrollment.last) } else { None };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut loss = Loss::new(earlier.loss, survivor, self.time(), former, last_assigned);
@@ -314,15 +315,22 @@ impl ClusterState {
     /// Encodes the cluster state, followed by the state of the state machine.
     #[must_use]
     pub fn snapshot(&self, state: &[u8]) -> Bytes {
-        let rules = self.rules.as_ref();
-        write(
-            rules,
+        let optional = OptionalParts {
+            enrollment: &self.enrollment,
+            id: self.id,
+            policy: &self.policy,
+            descent: self.descent.as_ref(),
+            coexistence: &self.coexistence,
+            virtual_nodes: self.virtual_nodes,
+        };
+        let append_state = |bytes: &mut Vec<u8>| bytes.extend_from_slice(state);
+        encode_snapshot(
+            self.rules.as_ref(),
             &self.sessions,
             &self.directory,
             &self.metadata,
-            (&self.enrollment, self.id, &self.policy, self.descent.as_ref()),
-            (&self.coexistence, self.virtual_nodes),
-            |bytes| bytes.extend_from_slice(state),
+            optional,
+            append_state,
         )
     }
 
@@ -341,16 +349,17 @@ impl ClusterState {
         let virtual_nodes = self.virtual_nodes;
         move |state| {
             let metadata = metadata.into_writable();
-            let optional = (&enrollment, id, &policy, descent.as_ref());
-            write(
-                rules.as_ref(),
-                &sessions,
-                &directory,
-                &metadata,
-                optional,
-                (&coexistence, virtual_nodes),
-                |bytes| state.append_to(bytes),
-            )
+            let optional = OptionalParts {
+                enrollment: &enrollment,
+                id,
+                policy: &policy,
+                descent: descent.as_ref(),
+                coexistence: &coexistence,
+                virtual_nodes,
+            };
+            encode_snapshot(rules.as_ref(), &sessions, &directory, &metadata, optional, |bytes| {
+                state.append_to(bytes)
+            })
         }
     }
 
@@ -360,23 +369,16 @@ impl ClusterState {
     ///
     /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
-        let (rules, encoded, state) = split_snapshot(snapshot)?;
-        let invalid = |error: codec::CodecError| RestoreError(error.to_string());
-        let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(encoded).map_err(invalid)?;
-        let rest = Some(&encoded[used..]).filter(|rest| !rest.is_empty());
-        let (enrollment, length) =
-            rest.map(codec::decode_prefix).transpose().map_err(invalid)?.unwrap_or_default();
-        let rest = Some(&encoded[used + length..]).filter(|rest| !rest.is_empty());
-        let ((id, policy, owners), length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
-        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let ((descent, exceptions), length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
-        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let (coexistence, length) =
-            rest.map(codec::decode_borrowed_prefix).transpose().map_err(invalid)?.unwrap_or_default();
-        let rest = rest.map(|rest| &rest[length..]).filter(|rest| !rest.is_empty());
-        let virtual_nodes = rest.map(codec::decode_state).transpose().map_err(invalid)?;
+        let SnapshotParts { rules, cluster_state, state } = split_snapshot(snapshot)?;
+        let ((table, directory, metadata), length) =
+            codec::decode_borrowed_prefix(cluster_state).map_err(undecodable)?;
+        let mut rest = &cluster_state[length..];
+        let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
+        let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let (descent, exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let coexistence = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let virtual_nodes =
+            if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(undecodable)?) };
         let mut sessions = Sessions::from_table(table);
         sessions.owners = Owners::restore(owners, exceptions);
         let restored = ClusterState {
@@ -396,20 +398,24 @@ impl ClusterState {
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
     pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
-        split_snapshot(snapshot).map(|(_, _, state)| state)
+        split_snapshot(snapshot).map(|parts| parts.state)
     }
 
     /// Returns the version that was active when a snapshot was taken, without decoding the rest.
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
-        split_snapshot(snapshot).map(|(rules, _, _)| rules)
+        split_snapshot(snapshot).map(|parts| parts.rules)
     }
 }
 
-/// The active version, the encoded cluster state, and the bytes of the state machine.
-type Parts<'a> = (Option<RulesInForce>, &'a [u8], &'a [u8]);
+struct SnapshotParts<'a> {
+    /// Active name and version of the state machine.
+    rules: Option<RulesInForce>,
+    cluster_state: &'a [u8],
+    /// Bytes of the state machine.
+    state: &'a [u8],
+}
 
-/// Splits a snapshot into its parts.
-fn split_snapshot(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
+fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     let truncated = || RestoreError("it is truncated within the cluster state".to_owned());
     let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(truncated)?;
     let length = u64::from_le_bytes(*length);
@@ -417,10 +423,27 @@ fn split_snapshot(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
     let length = to_usize(length & !HAS_RULES);
     let (encoded, state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
-        return Ok((None, encoded, state));
+        return Ok(SnapshotParts { rules: None, cluster_state: encoded, state });
     }
-    let (rules, used) = codec::decode_prefix(encoded).map_err(|error| RestoreError(error.to_string()))?;
-    Ok((Some(rules), &encoded[used..], state))
+    let (rules, used) = codec::decode_prefix(encoded).map_err(undecodable)?;
+    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[used..], state })
+}
+
+/// Decodes the next part of the cluster state, and advances `rest` past it. An absent part has its default value.
+fn decode_optional<'a, T: Default>(
+    rest: &mut &'a [u8],
+    decode: impl FnOnce(&'a [u8]) -> Result<(T, usize), codec::CodecError>,
+) -> Result<T, RestoreError> {
+    if rest.is_empty() {
+        return Ok(T::default());
+    }
+    let (part, length) = decode(rest).map_err(undecodable)?;
+    *rest = &rest[length..];
+    Ok(part)
+}
+
+fn undecodable(error: codec::CodecError) -> RestoreError {
+    RestoreError(error.to_string())
 }
 
 fn version_of(rules: Option<&RulesInForce>) -> u16 {
@@ -435,11 +458,11 @@ fn supersedes(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
 /// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
 fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
     let Call::Control(ControlEntry::InForce(next)) = call else { return true };
-    let supersedes = supersedes(rules.as_ref(), next);
-    if supersedes {
-        *rules = Some(next.clone());
+    if !supersedes(rules.as_ref(), next) {
+        return false;
     }
-    supersedes
+    *rules = Some(next.clone());
+    true
 }
 
 fn context_of(call: Call<'_>, index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
@@ -464,15 +487,26 @@ pub(crate) fn write_metadata(metadata: Shared) -> Bytes {
     Bytes::from(codec::encode(&metadata.into_writable()))
 }
 
-fn write(
+/// The parts of the cluster state that a snapshot has only if they, or later ones, are in use.
+#[derive(Clone, Copy)]
+struct OptionalParts<'a> {
+    enrollment: &'a Enrollment,
+    id: Option<ClusterId>,
+    policy: &'a Policy,
+    descent: Option<&'a Descent>,
+    coexistence: &'a Coexistence,
+    virtual_nodes: Option<u32>,
+}
+
+fn encode_snapshot(
     rules: Option<&RulesInForce>,
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
-    (enrollment, id, policy, descent): (&Enrollment, Option<ClusterId>, &Policy, Option<&Descent>),
-    (coexistence, virtual_nodes): (&Coexistence, Option<u32>),
+    optional: OptionalParts<'_>,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
+    let OptionalParts { enrollment, id, policy, descent, coexistence, virtual_nodes } = optional;
     let mut bytes = vec![0; LENGTH_BYTES];
     if let Some(rules) = rules {
         codec::encode_into(rules, &mut bytes);
@@ -481,7 +515,8 @@ fn write(
     let (owners, exceptions) = sessions.owners.stored();
     let has_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
     let has_descent = descent.is_some() || !exceptions.is_empty() || has_coexistence;
-    if id.is_some() || !policy.is_empty() || !owners.is_empty() || has_descent {
+    let has_access = id.is_some() || !policy.is_empty() || !owners.is_empty();
+    if has_access || has_descent {
         codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::application::access::Principal;
 use crate::base::codec;
 
-/// First byte of an entry with a stamp. Needs feature level [`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL).
+/// First byte of an entry with caller info. Needs feature level [`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL).
 const KIND: u8 = 7;
 
 /// Who has proposed an entry.
@@ -18,16 +18,20 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Returns whether an entry begins with a stamp.
+    /// Returns whether an entry begins with caller info.
     pub(crate) fn is_in(entry: &[u8]) -> bool {
         entry.first() == Some(&KIND)
     }
 
-    /// Splits an entry into its stamp and its record. One with a damaged stamp stays whole, and is then no record.
+    /// Splits an entry into its caller info and its record. If the caller info is damaged, the entry stays whole.
     pub(crate) fn split(entry: &[u8]) -> (Option<Stamp>, &[u8]) {
-        let caller_info =
-            entry.strip_prefix(&[KIND]).and_then(|rest| codec::decode_borrowed_prefix(rest).ok());
-        caller_info.map_or((None, entry), |(caller_info, length)| (Some(caller_info), &entry[1 + length..]))
+        if let Some(rest) = entry.strip_prefix(&[KIND])
+            && let Ok((caller_info, length)) = codec::decode_borrowed_prefix(rest)
+        {
+            (Some(caller_info), &rest[length..])
+        } else {
+            (None, entry)
+        }
     }
 
     pub(super) fn append_to(&self, buffer: &mut BytesMut) {

@@ -240,7 +240,9 @@ impl Proposal {
         time: ClusterTime,
         caller_info: Option<&Stamp>,
     ) -> Bytes {
-        caller_info.inspect(|caller_info| caller_info.append_to(buffer));
+        if let Some(caller_info) = caller_info {
+            caller_info.append_to(buffer);
+        }
         let record = match self {
             Proposal::Command(command) => Record::Command(time, command),
             Proposal::Once { ticket, command } => Record::Once(time, *ticket, command),
@@ -277,7 +279,8 @@ pub fn is_timer(entry: &[u8]) -> bool {
 /// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
-    Some(match Record::read(entry)?.1 {
+    let (_, record) = Record::read(entry)?;
+    Some(match record {
         Record::Command(time, _)
         | Record::Once(time, ..)
         | Record::Open(time, _)
@@ -291,7 +294,11 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
 /// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
 pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
     let (kind, rest) = entry.split_first()?;
-    CLUSTER_KINDS.contains(kind).then(|| codec::decode_prefix(rest).ok().map(|(time, _)| time))?
+    if !CLUSTER_KINDS.contains(kind) {
+        return None;
+    }
+    let (time, _) = codec::decode_prefix(rest).ok()?;
+    Some(time)
 }
 
 /// First bytes of [`Record::List`] and [`Record::Metadata`].
@@ -300,7 +307,8 @@ const CLUSTER_KINDS: [u8; 2] = [3, 4];
 /// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]
 pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
-    match Record::read(entry)?.1 {
+    let (_, record) = Record::read(entry)?;
+    match record {
         Record::Command(_, command) => Some((None, command)),
         Record::Once(_, ticket, command) => Some((Some(ticket), command)),
         Record::Open(..)
@@ -314,7 +322,8 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 /// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
 #[must_use]
 pub fn caller_in(entry: &[u8]) -> Option<Principal> {
-    Stamp::split(entry).0.map(|caller_info| caller_info.caller)
+    let (caller_info, _) = Stamp::split(entry);
+    caller_info.map(|info| info.caller)
 }
 
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
@@ -597,9 +606,10 @@ impl Sessions {
     ) -> Applied {
         let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
         let free = capacity.saturating_sub(self.open.len().saturating_sub(self.owners.ended_count()));
-        let restricted =
-            caller_info.filter(|caller_info| caller_info.is_restricted && level >= SESSION_QUOTAS);
-        if restricted.is_some_and(|caller_info| self.owners.is_at_quota(&caller_info.caller, free, capacity))
+        if level >= SESSION_QUOTAS
+            && let Some(info) = caller_info
+            && info.is_restricted
+            && self.owners.is_at_quota(&info.caller, free, capacity)
         {
             return Applied::Expired;
         }

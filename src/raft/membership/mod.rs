@@ -263,13 +263,13 @@ impl Membership {
     pub fn is_sound(&self) -> bool {
         let is_voter = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
         let is_former = |node: &NodeId| self.0.removed.contains(node) || self.0.suspended.contains_key(node);
-        let remaining = self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next);
-        !self.0.voters.is_empty()
-            && self.0.learners.iter().all(|node| !is_voter(node))
-            && self.0.learners_next.iter().all(|node| self.0.outgoing.contains(node))
-            && self.0.learners_next.is_disjoint(&self.0.voters)
-            && !remaining.into_iter().any(is_former)
-            && self.members().count() <= MEMBERS_MAX
+        let learners_do_not_vote = !self.0.learners.iter().any(is_voter);
+        let next_learners_are_outgoing = self.0.learners_next.is_subset(&self.0.outgoing)
+            && self.0.learners_next.is_disjoint(&self.0.voters);
+        let has_former_member =
+            self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next).any(is_former);
+        let has_valid_size = !self.0.voters.is_empty() && self.members().count() <= MEMBERS_MAX;
+        has_valid_size && learners_do_not_vote && next_learners_are_outgoing && !has_former_member
     }
 
     /// Returns the membership that results from applying `change` from a log entry of `term`.
@@ -340,7 +340,8 @@ impl Membership {
             }
             Step::Remove(node) => {
                 let was_suspended = self.0.suspended.remove(&node).is_some();
-                if !self.remove_member(node) && !was_suspended {
+                let was_member = self.remove_member(node);
+                if !was_member && !was_suspended {
                     return Err(ChangeError::NotAMember(node));
                 }
                 self.0.removed.insert(node);
@@ -355,9 +356,11 @@ impl Membership {
         Ok(())
     }
 
+    /// Removes a voter or a learner. Returns whether the node was one.
     fn remove_member(&mut self, node: NodeId) -> bool {
         let was_voter = self.0.voters.remove(&node);
-        self.0.learners.remove(&node) || was_voter
+        let was_learner = self.0.learners.remove(&node);
+        was_voter || was_learner
     }
 
     /// Converts the membership into the configuration of raft-rs, with sorted lists.
