@@ -1,6 +1,7 @@
 //! Tracks the outstanding requests on streams, and dispatches their responses.
 
 use super::state::{Call, Calls, Purpose};
+use super::table::BUCKETS;
 use super::{Answer, CallId, Output, Question, Swim, Target};
 use crate::base::id::NodeId;
 
@@ -8,6 +9,9 @@ use crate::base::id::NodeId;
 const CALLS_MAX: usize = 64;
 /// Number of periods after which a request counts as failed, even if the driver has not reported a failure.
 const CALL_TIMEOUT_PERIODS: u32 = 10;
+
+/// Approximate number of records, IDs or accusations that fill one datagram.
+const ITEMS_PER_DATAGRAM: usize = 16;
 
 impl Calls {
     /// Returns the members whose metadata is being fetched.
@@ -45,8 +49,12 @@ impl Swim {
     pub(super) fn handle_request(&mut self, call: CallId, from: NodeId, question: Question) {
         let has_own_id = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
-        self.stats.forged += u64::from(has_own_id);
-        self.stats.flooding += u64::from(exceeds_rate_limit);
+        if has_own_id {
+            self.stats.forged += 1;
+        }
+        if exceeds_rate_limit {
+            self.stats.flooding += 1;
+        }
         let answer = match question {
             _ if has_own_id || exceeds_rate_limit => Answer::Refused,
             Question::Ping => Answer::Pong,
@@ -114,8 +122,8 @@ impl Swim {
 fn cost_of(question: &Question) -> u16 {
     let items = match question {
         Question::Join(_) | Question::Ping | Question::Metadata => 0,
-        Question::Digest(_) => 16 * 16,
+        Question::Digest(_) => BUCKETS,
         Question::Exchange { wanted, cards, accused } => wanted.len() + cards.len() + accused.len(),
     };
-    u16::try_from(1 + items / 16).unwrap_or(u16::MAX)
+    u16::try_from(1 + items / ITEMS_PER_DATAGRAM).unwrap_or(u16::MAX)
 }

@@ -15,6 +15,9 @@ const PERIOD_MIN: Duration = Duration::from_millis(10);
 /// Maximum of the counts and factors in [`Timing`].
 const COUNT_MAX: u32 = 64;
 
+/// Maximum number of times that an update is sent.
+const RETRANSMISSIONS_MAX: u32 = 60;
+
 /// Maximum number of confirmations that can shorten a suspicion.
 pub(super) const CONFIRMATIONS_MAX: usize = 4;
 
@@ -249,19 +252,22 @@ impl Timing {
     pub(super) fn confirmations(&self, n: usize) -> usize {
         let wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
         let wanted = wanted.min(CONFIRMATIONS_MAX);
-        if n.saturating_sub(2) < wanted { 0 } else { wanted }
+        // Neither this member nor the suspect can confirm.
+        let available = n.saturating_sub(2);
+        if available < wanted { 0 } else { wanted }
     }
 
     /// Returns how many times an update is sent in a cluster of `n` members.
     pub(super) fn retransmissions(&self, n: usize) -> u8 {
         let times = self.retransmit.saturating_mul(logarithm::digits(to_u64(n)));
-        u8::try_from(times.clamp(1, 60)).expect("it is at most 60")
+        u8::try_from(times.clamp(1, RETRANSMISSIONS_MAX)).expect("it is at most 60")
     }
 
     /// Returns the interval between table comparisons in a cluster of `n` members. It grows with the cluster.
     pub(super) fn scaled_sync_interval(&self, n: usize) -> Duration {
-        let rounds = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
-        let factor = rounds.saturating_sub(4).max(1);
+        // The factor is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
+        let log2_ceiling = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
+        let factor = log2_ceiling.saturating_sub(4).max(1);
         self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
     }
 }

@@ -49,14 +49,14 @@ struct List {
 struct Link {
     previous: Option<MemberIndex>,
     next: Option<MemberIndex>,
-    /// Class and number of transmissions. [`NOT_QUEUED`] if no update about the member is queued.
-    sent: u8,
+    /// Number of its list, as [`pack`] returns it. [`NOT_QUEUED`] if no update about the member is queued.
+    list: u8,
 }
 
 const NOT_QUEUED: u8 = u8::MAX;
 
 impl Link {
-    const NONE: Link = Link { previous: None, next: None, sent: NOT_QUEUED };
+    const NONE: Link = Link { previous: None, next: None, list: NOT_QUEUED };
 }
 
 impl BroadcastQueue {
@@ -71,7 +71,7 @@ impl BroadcastQueue {
     /// Returns the class of a queued update and the number of its transmissions.
     fn find(&self, index: MemberIndex) -> Option<(usize, usize)> {
         let link = self.links.get(index.as_usize())?;
-        (link.sent != NOT_QUEUED).then(|| unpack(link.sent))
+        (link.list != NOT_QUEUED).then(|| unpack(link.list))
     }
 
     /// Queues an update about a member, in front of all others of its class.
@@ -107,6 +107,7 @@ impl BroadcastQueue {
             let mut occupied = self.occupied[class];
             while occupied != 0 {
                 let sent = to_usize(occupied.trailing_zeros());
+                // This clears the lowest bit that is set.
                 occupied &= occupied - 1;
                 let mut cursor = self.lists[class][sent].head;
                 while let Some(index) = cursor {
@@ -141,15 +142,15 @@ impl BroadcastQueue {
             lists.resize(sent + 1, List::default());
         }
         let list = &mut lists[sent];
-        let code = pack(class, sent);
+        let list_number = pack(class, sent);
         if at_front {
-            self.links[index.as_usize()] = Link { previous: None, next: list.head, sent: code };
+            self.links[index.as_usize()] = Link { previous: None, next: list.head, list: list_number };
             match list.head.replace(index) {
                 Some(second) => self.links[second.as_usize()].previous = Some(index),
                 None => list.tail = Some(index),
             }
         } else {
-            self.links[index.as_usize()] = Link { previous: list.tail, next: None, sent: code };
+            self.links[index.as_usize()] = Link { previous: list.tail, next: None, list: list_number };
             match list.tail.replace(index) {
                 Some(last) => self.links[last.as_usize()].next = Some(index),
                 None => list.head = Some(index),
@@ -185,7 +186,9 @@ impl BroadcastQueue {
     }
 }
 
+/// Class of Suspect, Dead and Left updates, which are sent first.
 const BAD_NEWS: usize = 0;
+/// Class of Alive updates.
 const GOOD_NEWS: usize = 1;
 
 fn class_of(state: State) -> usize {
@@ -195,12 +198,14 @@ fn class_of(state: State) -> usize {
     }
 }
 
+/// Returns the number of the list for a class and a number of transmissions.
 fn pack(class: usize, sent: usize) -> u8 {
     u8::try_from(class * LISTS_PER_CLASS + sent).expect("there are 128 lists")
 }
 
-fn unpack(code: u8) -> (usize, usize) {
-    (usize::from(code) / LISTS_PER_CLASS, usize::from(code) % LISTS_PER_CLASS)
+/// Returns the class and the number of transmissions of a list.
+fn unpack(list: u8) -> (usize, usize) {
+    (usize::from(list) / LISTS_PER_CLASS, usize::from(list) % LISTS_PER_CLASS)
 }
 
 #[cfg(test)]

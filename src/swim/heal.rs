@@ -30,6 +30,9 @@ const ISOLATED_ATTEMPTS: usize = 3;
 /// Factor for `recently_dead`. Members that died within the resulting time are preferred here.
 const RECENTLY_DEAD_FACTOR: u32 = 4;
 
+/// Maximum number of random draws in search of a member that is dead and has not left.
+const DEAD_DRAWS_MAX: usize = 4;
+
 impl Healing {
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.next
@@ -102,14 +105,16 @@ impl Swim {
         if recently_dead > 0 && self.rngs.heal.chance(1, 2) {
             let bound = to_u64(recently_dead);
             let chosen = to_usize(self.rngs.heal.below(bound));
-            let id = self.tombstones.recent(chosen).filter(|id| self.is_dead(*id));
-            if let Some(to) = id.and_then(|id| self.target_of(id)) {
+            if let Some(id) = self.tombstones.recent(chosen)
+                && self.is_dead(id)
+                && let Some(to) = self.target_of(id)
+            {
                 self.send_heal_ping(to);
                 return;
             }
         }
         // Members that have left are not pinged. A few random draws look for one that is dead.
-        for _ in 0..4 {
+        for _ in 0..DEAD_DRAWS_MAX {
             let Some(index) = self.table.random_dead(&mut self.rngs.heal) else { return };
             let to = self.target_at(index);
             if self.table.entry(index).state == State::Dead && to.address.port() != 0 {

@@ -13,7 +13,6 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 
-use super::message::METADATA_INLINE_MAX;
 use super::seeds::Seed;
 use super::state::{Joining, Purpose};
 use super::table::MemberIndex;
@@ -36,7 +35,7 @@ impl Joining {
         self.retry_at
     }
 
-    /// Notes that `member` answered at `address`.
+    /// Records that `member` answered at `address`.
     pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
         for seed in &mut self.seeds {
             seed.record_member(address, member);
@@ -67,8 +66,10 @@ impl Swim {
 
     /// Stores the addresses of a seed, and contacts those at which no live member is known.
     pub(super) fn handle_resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
-        let seed = self.joining.seeds.iter().position(|seed| seed.name == *name);
-        let Some(seed) = seed.filter(|_| !addresses.is_empty()) else { return };
+        let Some(seed) = self.joining.seeds.iter().position(|seed| seed.name == *name) else { return };
+        if addresses.is_empty() {
+            return;
+        }
         self.joining.seeds[seed].store(addresses, self.config.address, &self.table, &mut self.rngs.heal);
         match self.lifecycle {
             Lifecycle::Joining => {
@@ -89,7 +90,8 @@ impl Swim {
         let live_at =
             self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
-        if id == self.config.id || live_at == Some(address) || is_leaving || self.has_open_join_request(id) {
+        let is_known = id == self.config.id || live_at == Some(address);
+        if is_known || is_leaving || self.has_open_join_request(id) {
             return;
         }
         // With the ID, the transport would use its connection to the other address.
@@ -105,8 +107,11 @@ impl Swim {
     /// Returns the record of a member, with its metadata if that is short.
     pub(super) fn card(&self, index: MemberIndex) -> Card {
         let record = self.table.record(index);
-        let own = Some(&self.config.metadata[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
-        let metadata = if index == MemberIndex::OWN { own } else { self.metadata_cache.inline(&record) };
+        let metadata = if index == MemberIndex::OWN {
+            self.own_inline_metadata()
+        } else {
+            self.metadata_cache.inline(&record)
+        };
         Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
 
@@ -119,14 +124,15 @@ impl Swim {
     }
 
     pub(super) fn apply_card(&mut self, card: &Card, is_first_hand: bool, should_gossip: bool) {
-        let metadata = Some(&card.metadata[..]).filter(|bytes| !bytes.is_empty());
+        let metadata = (!card.metadata.is_empty()).then_some(card.metadata.as_slice());
         self.apply_alive(&card.record, metadata, is_first_hand, should_gossip);
     }
 
     /// Answers a join request, and adds the new member to the table.
     pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
-        let known = self.table.find(from).map(|index| self.table.entry(index));
-        let known = known.map(|entry| (entry.epoch, entry.boot)).filter(|known| known.1 != card.record.boot);
+        let entry = self.table.find(from).map(|index| self.table.entry(index));
+        let earlier_run = entry.filter(|entry| entry.boot != card.record.boot);
+        let known = earlier_run.map(|entry| (entry.epoch, entry.boot));
         if card.record.id == from {
             self.apply_card(card, true, true);
         } else {

@@ -33,10 +33,13 @@ impl Swim {
         }
         self.raise_epoch_above(self.own.record().epoch);
         self.lifecycle = Lifecycle::Leaving;
-        let sequences = Vec::new();
-        let final_rounds_left = None;
-        self.leave_state =
-            Some(LeaveState { next: self.now, rounds: 0, sequences, acks: 0, final_rounds_left });
+        self.leave_state = Some(LeaveState {
+            next: self.now,
+            rounds: 0,
+            sequences: Vec::new(),
+            acks: 0,
+            final_rounds_left: None,
+        });
         self.announce_leave();
     }
 
@@ -48,7 +51,7 @@ impl Swim {
 
     /// Runs one round: sends the announcement to some random members, unless there are enough acks.
     fn announce_leave(&mut self) {
-        let count = to_usize(self.table.size().ilog2()).max(ACKS_NEEDED);
+        let fanout = to_usize(self.table.size().ilog2()).max(ACKS_NEEDED);
         let needed = ACKS_NEEDED.min(self.table.live().len());
         let interval = self.config.timing.gossip_interval;
         let Some(leave_state) = &mut self.leave_state else { return };
@@ -65,7 +68,7 @@ impl Swim {
             *rounds_left -= 1;
             return;
         }
-        for index in self.random_helpers(count, self.config.id) {
+        for index in self.random_helpers(fanout, self.config.id) {
             let sequence = self.probing.next_sequence();
             if let Some(leave_state) = &mut self.leave_state {
                 leave_state.sequences.push(sequence);

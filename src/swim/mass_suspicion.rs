@@ -46,7 +46,7 @@ impl Swim {
             self.mass_suspicion = MassSuspicion::default();
         }
         let in_zone = self.suspicions.in_zone(zone) + 1;
-        let normal_max = NORMAL_SUSPECTS_MAX.max(self.table.size() / 20);
+        let normal_max = self.normal_suspects_max();
         let is_zone_unreachable = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
         if size > normal_max || is_zone_unreachable {
             let timing = &self.config.timing;
@@ -59,6 +59,11 @@ impl Swim {
             self.emit(Event::ZoneUnreachable(zone));
         }
         self.mass_suspicion.until
+    }
+
+    /// Returns the number of suspects that is still normal for a cluster of this size: 5% of its members.
+    pub(super) fn normal_suspects_max(&self) -> usize {
+        NORMAL_SUSPECTS_MAX.max(self.table.size() / 20)
     }
 
     /// Handles the answer of a suspect. Returns whether there is a mass suspicion.

@@ -30,7 +30,7 @@ impl MetadataCache {
     /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
     pub(super) fn inline(&self, record: &Record) -> Option<&[u8]> {
         let cached = self.all.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
-        Some(&cached.bytes[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX)
+        (cached.bytes.len() <= METADATA_INLINE_MAX).then_some(cached.bytes.as_slice())
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
@@ -92,10 +92,10 @@ impl Swim {
                 return;
             }
             let Some(id) = self.metadata_cache.next_wanted() else { return };
-            let Some(index) = self.table.find(id).filter(|index| self.state_and_epoch(*index).0.is_live())
-            else {
+            let Some(index) = self.table.find(id) else { continue };
+            if !self.table.entry(index).state.is_live() {
                 continue;
-            };
+            }
             let entry = self.table.entry(index);
             let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
             // With one fetch per owner, its answers arrive in order.
@@ -104,6 +104,12 @@ impl Swim {
                 self.schedule_metadata_fetch(id);
             }
         }
+    }
+
+    /// Returns this member's metadata, if it is short enough to be sent with the record.
+    pub(super) fn own_inline_metadata(&self) -> Option<&[u8]> {
+        let metadata = self.config.metadata.as_slice();
+        (metadata.len() <= METADATA_INLINE_MAX).then_some(metadata)
     }
 
     pub(super) fn answer_metadata_request(&self) -> Answer {

@@ -399,10 +399,10 @@ impl Swim {
     fn advance_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         // A timer that was due before the last call was already late then, and that delay has been counted.
-        let since = self.due.map(|due| due.max(self.now));
+        let due = self.due.map(|due| due.max(self.now));
         self.now = now;
-        let Some(since) = since.filter(|since| now > *since) else { return };
-        let late = now.saturating_since(since);
+        let Some(due) = due else { return };
+        let late = now.saturating_since(due);
         if late > (self.period() / 2).max(STALL_MIN) {
             self.recover_from_stall(late);
         }
@@ -418,7 +418,7 @@ impl Swim {
         self.syncing.extend(stall);
         self.relays.clear();
         self.roll_call.postpone(self.now + self.period());
-        self.raise_awareness(2);
+        self.raise_awareness(STALL_PENALTY);
         self.other_timers_due = self.other_timers_deadline();
     }
 
@@ -539,6 +539,9 @@ impl fmt::Debug for Swim {
 /// Minimum delay of a timer that counts as a pause, however short the period is. Schedulers are often late by
 /// less.
 const STALL_MIN: Duration = Duration::from_millis(50);
+
+/// Amount by which a pause of this process raises the health score.
+const STALL_PENALTY: u32 = 2;
 
 /// Returns a random duration in `0..whole`.
 fn random_delay(rng: &mut Stream, bound: Duration) -> Duration {

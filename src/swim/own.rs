@@ -104,8 +104,9 @@ impl Swim {
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
         self.raise_awareness(1);
-        let accuser = by.filter(|by| Some(*by) != reply_to.and_then(|reply_to| reply_to.id));
-        for to in [reply_to, accuser.and_then(|by| self.target_of(by))].into_iter().flatten() {
+        let forwarder = reply_to.and_then(|to| to.id);
+        let accuser = if by == forwarder { None } else { by.and_then(|id| self.target_of(id)) };
+        for to in [reply_to, accuser].into_iter().flatten() {
             self.send_own_record(to);
         }
     }
@@ -113,7 +114,7 @@ impl Swim {
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
         let is_due = self.own.stale_answered_at.is_none_or(|last| self.now >= last + self.period());
-        if let Some(to) = reply_to.filter(|_| is_due) {
+        if is_due && let Some(to) = reply_to {
             self.own.stale_answered_at = Some(self.now);
             self.send_own_record(to);
         }
@@ -159,25 +160,21 @@ impl Swim {
             return;
         }
         // The boot number can be equal: a cloned host continues to count from the same value.
-        if self
-            .own
-            .duplicate
-            .as_ref()
-            .is_some_and(|duplicate| duplicate.boot == boot && epoch >= duplicate.refutation_epoch)
+        if let Some(duplicate) = &self.own.duplicate
+            && duplicate.boot == boot
+            && epoch >= duplicate.refutation_epoch
         {
             self.refute_duplicate(epoch, address);
             return;
         }
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
-        let refutation_epoch = self.own.record.epoch;
-        let silent_until = self.now;
         self.own.duplicate = Some(DuplicateProcess {
             boot,
             started: RelativeStart::of(epoch, own),
-            refutation_epoch,
+            refutation_epoch: self.own.record.epoch,
             refutation_count: 0,
-            silent_until,
+            silent_until: self.now,
         });
     }
 
@@ -216,7 +213,7 @@ impl Swim {
         duplicate.refutation_count += 1;
         self.stats.refutations += 1;
         let boot = duplicate.boot;
-        let id = Some(self.config.id);
+
         let is_certain = duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT;
         self.raise_epoch_above(epoch);
         let refutation_epoch = self.own.record.epoch;
@@ -226,12 +223,11 @@ impl Swim {
         if is_certain {
             self.report_id_conflict(self.config.id);
         }
-        if let Some(address) = address.filter(|address| *address != self.config.address) {
-            self.send_request(
-                Target { id, address },
-                Purpose::DuplicateProcess { epoch, boot },
-                Question::Ping,
-            );
+        if let Some(address) = address
+            && address != self.config.address
+        {
+            let to = Target { id: Some(self.config.id), address };
+            self.send_request(to, Purpose::DuplicateProcess { epoch, boot }, Question::Ping);
         }
     }
 

@@ -25,7 +25,7 @@ use core::time::Duration;
 use super::member::State;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
-use super::state::{Cause, Probe, Probing, Purpose, RECENT_SENDERS_MAX, RoundTrip};
+use super::state::{Cause, Probe, Probing, Purpose, RECENT_SENDERS_MAX, RecentSender, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u64, to_usize};
@@ -66,18 +66,19 @@ impl Probing {
         self.sequence
     }
 
-    /// Notes that a member sent a datagram that matches its state in the table.
+    /// Records that a member sent a datagram that matches its state in the table.
     pub(super) fn record_sender(&mut self, id: NodeId, now: Instant) {
-        self.recent_senders[self.next_sender_slot] = Some((id, now));
+        self.recent_senders[self.next_sender_slot] = Some(RecentSender { id, received_at: now });
         self.next_sender_slot = (self.next_sender_slot + 1) % RECENT_SENDERS_MAX;
     }
 
     fn has_sent_since(&self, id: NodeId, since: Instant) -> bool {
         let (newest, oldest) = self.recent_senders.split_at(self.next_sender_slot);
         let newest_first = newest.iter().rev().chain(oldest.iter().rev()).flatten();
-        newest_first.take_while(|(_, at)| *at >= since).any(|(heard, _)| *heard == id)
+        newest_first.take_while(|sender| sender.received_at >= since).any(|sender| sender.id == id)
     }
 
+    /// Returns the time to wait for an ack: the retransmission timeout of RFC 6298, scaled by the health score.
     fn timeout(&self, ceiling: Duration) -> Duration {
         let estimate = self.round_trip.map_or(ceiling, |rtt| {
             Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4)))
@@ -149,11 +150,8 @@ impl Swim {
         for _ in 0..=SKIPPED_TARGETS_MAX {
             let index = self.table.next_to_probe(&mut self.rngs.probe)?;
             let entry = self.table.entry(index);
-            let id = entry.id();
-            let epoch = entry.epoch;
-            let state = entry.state;
-            chosen = Some((id, epoch, self.target_at(index)));
-            if state != State::Alive || !self.probing.has_sent_since(id, recent_since) {
+            chosen = Some((entry.id(), entry.epoch, self.target_at(index)));
+            if entry.state != State::Alive || !self.probing.has_sent_since(entry.id(), recent_since) {
                 break;
             }
             self.stats.probes_spared += 1;
@@ -165,13 +163,11 @@ impl Swim {
     fn probe_indirectly(&mut self) {
         let Some(probe) = &mut self.probing.current else { return };
         probe.indirect_probe_at = None;
-        let id = probe.id;
-        let to = probe.to;
-        let sequence = probe.sequence;
-        let deadline = probe.deadline;
+        let Probe { id, to, sequence, deadline, .. } = *probe;
         let remaining = deadline.saturating_since(self.now);
-        let rtt = self.probing.round_trip.map_or(0, |rtt| rtt.smoothed / 2);
-        let nack_after = (remaining * 4 / 5).saturating_sub(Duration::from_nanos(rtt));
+        let one_way = Duration::from_nanos(self.probing.round_trip.map_or(0, |rtt| rtt.smoothed / 2));
+        // A nack is due after 80% of the remaining time, so that it arrives before the deadline.
+        let nack_after = (remaining * 4 / 5).saturating_sub(one_way);
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
         let helpers = self.random_helpers(self.config.timing.helpers, id);

@@ -7,7 +7,7 @@
 use core::net::SocketAddr;
 
 use super::member::State;
-use super::message::{Body, Datagram, Header, Kind, Malformed, Update, VERSION};
+use super::message::{Body, Datagram, Header, Kind, MAJOR_VERSION, Malformed, Update};
 use super::send::FirstItem;
 use super::state::{Effect, PEER_CLASSES, RateLimit};
 use super::{Event, Swim, Target};
@@ -58,10 +58,14 @@ impl Swim {
 
     fn reject_malformed(&mut self, from: NodeId, via: SocketAddr, malformed: Malformed) {
         *self.stats.malformed.entry(malformed).or_default() += 1;
-        if malformed != Malformed::Version || !self.report_version_mismatch(from) {
+        if malformed != Malformed::Version {
             return;
         }
-        let versions = Body::Versions { min: VERSION.0, max: VERSION.0 };
+        let was_reported = self.report_version_mismatch(from);
+        if !was_reported {
+            return;
+        }
+        let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
         let to = Target { id: Some(from), address: via };
         self.send(to, Kind::VersionMismatch, versions, 0, FirstItem::Nothing);
     }

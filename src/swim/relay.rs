@@ -48,15 +48,24 @@ impl Swim {
         nack_after_ms: u16,
     ) {
         // The address comes from the local table: no member may make this one send to arbitrary addresses.
-        let at = self.target_of(target).filter(|_| target != self.config.id);
+        let destination = self.target_of(target);
         let requester_relays =
             self.relays.all.iter().filter(|relay| relay.requester.id == requester.id).count();
-        let (Some(at), true) =
-            (at, requester_relays < RELAYS_PER_REQUESTER_MAX && self.relays.all.len() < RELAYS_MAX)
-        else {
-            self.stats.relays_refused += 1;
-            self.send(requester, Kind::Nack, Body::About { target }, requester_sequence, FirstItem::Nothing);
-            return;
+        let has_capacity = requester_relays < RELAYS_PER_REQUESTER_MAX && self.relays.all.len() < RELAYS_MAX;
+        let is_accepted = has_capacity && target != self.config.id;
+        let to = match destination {
+            Some(to) if is_accepted => to,
+            Some(_) | None => {
+                self.stats.relays_refused += 1;
+                self.send(
+                    requester,
+                    Kind::Nack,
+                    Body::About { target },
+                    requester_sequence,
+                    FirstItem::Nothing,
+                );
+                return;
+            }
         };
         let sequence = self.probing.next_sequence();
         let wait = Duration::from_millis(u64::from(nack_after_ms.max(1)));
@@ -65,7 +74,7 @@ impl Swim {
         let relay =
             Relay { sequence, requester, requester_sequence, target, nack_at: Some(nack_at), expires_at };
         self.relays.all.push_back(relay);
-        self.send(at, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
+        self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
 
     /// Forwards an ack to the requester. Returns whether it belonged to a ping for another member.
@@ -81,7 +90,8 @@ impl Swim {
     pub(super) fn relay_if_due(&mut self) {
         for position in 0..self.relays.all.len() {
             let relay = &mut self.relays.all[position];
-            if relay.nack_at.take_if(|at| *at <= self.now).is_some() {
+            if relay.nack_at.is_some_and(|at| at <= self.now) {
+                relay.nack_at = None;
                 let to = relay.requester;
                 let sequence = relay.requester_sequence;
                 let body = Body::About { target: relay.target };

@@ -18,12 +18,12 @@
 //! use up the transmissions of queued updates.
 
 use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
-use super::member::State;
+
+use super::Swim;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
 use super::state::{Pass, RollCall, Silence};
 use super::table::MemberIndex;
-use super::{Epoch, Swim};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_u64, to_usize};
 use crate::base::time::Instant;
@@ -47,7 +47,7 @@ impl RollCall {
         self.next
     }
 
-    /// Notes that a datagram of a member arrived.
+    /// Records that a datagram of a member arrived.
     pub(super) fn record_answer(&mut self, id: NodeId) {
         self.are_datagrams_blocked = false;
         let Some(silence) = self.silent.remove(&id) else { return };
@@ -57,14 +57,16 @@ impl RollCall {
         }
     }
 
-    /// Notes that a probe succeeded only over a stream.
+    /// Records that a probe succeeded only over a stream.
     pub(super) fn record_stream_answer(&mut self) {
         self.are_datagrams_blocked = true;
     }
 
     /// Postpones the next round after a pause of this process, so that waiting answers are read first.
     pub(super) fn postpone(&mut self, until: Instant) {
-        self.next = self.next.map(|_| until);
+        if self.next.is_some() {
+            self.next = Some(until);
+        }
     }
 
     /// Returns the number of rounds for which more than `count` members have been silent.
@@ -108,12 +110,15 @@ impl Swim {
         }
         self.roll_call.next = Some(self.now + self.period());
         self.roll_call.round += 1;
-        let later =
-            self.roll_call.order.split_off(&(self.roll_call.round + 1, NodeId::new(1).expect("not zero")));
-        let mut due = core::mem::replace(&mut self.roll_call.order, later);
-        due.retain(|(_, id)| !self.follow_up(*id));
+        let lowest_id = NodeId::new(1).expect("not zero");
+        let later = self.roll_call.order.split_off(&(self.roll_call.round + 1, lowest_id));
+        let mut finished = core::mem::replace(&mut self.roll_call.order, later);
+        finished.retain(|(_, id)| {
+            let was_pinged = self.follow_up(*id);
+            !was_pinged
+        });
         // They are removed last, because a mass suspicion asks how long they have been silent.
-        for (_, id) in due {
+        for (_, id) in finished {
             self.roll_call.silent.remove(&id);
         }
         self.ping_batch();
@@ -146,12 +151,13 @@ impl Swim {
                 pass.called += 1;
             }
         }
-        self.roll_call.pass = Some(pass).filter(|pass| pass.remaining > 0);
+        self.roll_call.pass = (pass.remaining > 0).then_some(pass);
     }
 
     /// Pings a member, and schedules the next action for the case that it does not answer.
     fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
         silence.pings += 1;
+        // The pings are spread evenly over the first half of the timeout.
         let rounds =
             self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS_MAX - 1));
         let delay_rounds = if silence.pings < PINGS_MAX { saturating_u32(rounds) } else { LAST_WAIT_ROUNDS };
@@ -165,11 +171,11 @@ impl Swim {
     /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.
     fn follow_up(&mut self, id: NodeId) -> bool {
         let silence = self.roll_call.silent[&id];
-        let is_unchanged = |(state, epoch): (State, Epoch)| state.is_live() && epoch == silence.epoch;
-        let Some(index) = self.table.find(id).filter(|index| is_unchanged(self.state_and_epoch(*index)))
-        else {
+        let Some(index) = self.table.find(id) else { return false };
+        let (state, epoch) = self.state_and_epoch(index);
+        if !state.is_live() || epoch != silence.epoch {
             return false;
-        };
+        }
         if silence.pings < PINGS_MAX {
             self.ping_silent_member(index, silence);
             return true;

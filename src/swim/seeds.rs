@@ -80,7 +80,7 @@ impl Seed {
         self.may_change() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_INTERVAL)
     }
 
-    /// Notes that a lookup begins, and returns the name to resolve.
+    /// Records that a lookup begins, and returns the name to resolve.
     pub(super) fn begin_lookup(&mut self, now: Instant) -> PeerName {
         self.requested_at = Some(now);
         self.name.clone()
@@ -106,7 +106,7 @@ impl Seed {
         self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(contact).collect());
     }
 
-    /// Notes that `member` answered at `address`.
+    /// Records that `member` answered at `address`.
     pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
         for contact in
             self.contacts.iter_mut().flatten().filter(|contact| is_same_address(contact.address, address))

@@ -12,7 +12,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
-use super::message::{Body, Header, Kind, METADATA_INLINE_MAX, Update, Writer};
+use super::message::{Body, Header, Kind, Update, Writer};
 use super::state::Sender;
 use super::table::{MemberIndex, Table};
 use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_delay};
@@ -57,7 +57,7 @@ impl Sender {
         self.next
     }
 
-    /// Checks that the queue is noted as empty.
+    /// Checks that the queue is recorded as empty.
     pub(super) fn has_settled(&self) -> bool {
         self.settled_since.is_some()
     }
@@ -186,8 +186,7 @@ impl Swim {
         if self.lifecycle == Lifecycle::Leaving {
             return Update::Left { id: record.id, epoch: record.epoch };
         }
-        let metadata = Some(&self.config.metadata[..]);
-        Update::Alive { record, metadata: metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX) }
+        Update::Alive { record, metadata: self.own_inline_metadata() }
     }
 
     /// Returns the state of another member as an update.
@@ -201,8 +200,8 @@ impl Swim {
                 Update::Alive { record, metadata: self.metadata_cache.inline(&record) }
             }
             State::Suspect => match self.suspicions.accuser(index) {
-                Some((_, true)) => Update::Left { id, epoch },
-                Some((by, false)) => Update::Suspect { id, epoch, by },
+                Some(accuser) if accuser.reported_left => Update::Left { id, epoch },
+                Some(accuser) => Update::Suspect { id, epoch, by: accuser.id },
                 None => Update::Suspect { id, epoch, by: self.config.id },
             },
             State::Dead => Update::Dead { id, epoch },
@@ -282,7 +281,9 @@ impl Swim {
     /// possible, and do not include `except`.
     pub(super) fn random_helpers(&mut self, count: usize, except: NodeId) -> Vec<MemberIndex> {
         let mut candidates: Vec<MemberIndex> = Vec::with_capacity(count * 2);
-        for _ in 0..(count * 4 + 8) {
+        // A draw can yield a suspect or a duplicate, so there are about two for each candidate, and some to spare.
+        let draws_max = count * 4 + 8;
+        for _ in 0..draws_max {
             let Some(index) = self.table.random_live(&mut self.rngs.probe) else { break };
             let entry = self.table.entry(index);
             if entry.state == State::Alive && entry.id() != except && !candidates.contains(&index) {

@@ -67,7 +67,14 @@ pub(super) struct Probing {
     pub(super) awareness: u32,
     pub(super) round_trip: Option<RoundTrip>,
     pub(super) next_sender_slot: usize,
-    pub(super) recent_senders: [Option<(NodeId, Instant)>; RECENT_SENDERS_MAX],
+    pub(super) recent_senders: [Option<RecentSender>; RECENT_SENDERS_MAX],
+}
+
+/// A member that has sent a datagram, and so needs no probe for a while.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(super) struct RecentSender {
+    pub(super) id: NodeId,
+    pub(super) received_at: Instant,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -213,7 +220,7 @@ pub(super) struct RollCall {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Pass {
     pub(super) position: usize,
-    /// Distance between two positions. It is coprime to `places`, so the pass visits each entry once.
+    /// Distance between two positions. It is coprime to `index_bound`, so the pass visits each entry once.
     pub(super) stride: usize,
     pub(super) index_bound: usize,
     /// Number of entries that are still to be read.
@@ -237,8 +244,22 @@ pub(super) struct Silence {
 /// still receive updates for a while.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tombstones {
-    pub(super) all: VecDeque<(Instant, NodeId, Epoch)>,
-    pub(super) recent: VecDeque<(Instant, NodeId)>,
+    pub(super) all: VecDeque<Tombstone>,
+    pub(super) recent: VecDeque<RecentDeath>,
+}
+
+/// A member that is removed from the table at `expires_at`, unless it has a new epoch by then.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Tombstone {
+    pub(super) expires_at: Instant,
+    pub(super) id: NodeId,
+    pub(super) epoch: Epoch,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct RecentDeath {
+    pub(super) died_at: Instant,
+    pub(super) id: NodeId,
 }
 
 /// Timer for sending updates, and the buffers for datagrams.
@@ -322,16 +343,29 @@ pub(super) struct Syncing {
     /// Earliest start of the next comparison.
     pub(super) not_before: Instant,
     pub(super) in_progress: Vec<Target>,
-    /// Members with which a comparison failed, and the time until which that counts.
-    pub(super) failed: VecDeque<(Instant, Target)>,
+    pub(super) failed: VecDeque<FailedSync>,
     /// An unknown member was mentioned.
     pub(super) is_incomplete: bool,
     pub(super) has_disagreed: bool,
     pub(super) consecutive_matches: u32,
     /// Live members that another one considers dead, and that are to be notified.
     pub(super) accused: VecDeque<(NodeId, Epoch)>,
-    /// Members that were notified, and the time until which they can refute the accusation.
-    pub(super) notified: VecDeque<(Instant, NodeId, Epoch)>,
+    pub(super) notified: VecDeque<Notice>,
+}
+
+/// A member with which a comparison has failed.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct FailedSync {
+    pub(super) backoff_until: Instant,
+    pub(super) peer: Target,
+}
+
+/// A member that was notified of an accusation, and can refute it until `deadline`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Notice {
+    pub(super) deadline: Instant,
+    pub(super) id: NodeId,
+    pub(super) epoch: Epoch,
 }
 
 /// Known metadata of the other members.

@@ -108,6 +108,15 @@ pub(super) enum Due {
     },
 }
 
+/// The latest accuser of a suspect.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Accuser {
+    pub(super) id: NodeId,
+    /// Whether the suspicion is based on a report that the member has left.
+    pub(super) reported_left: bool,
+}
+
+/// Returns a Fibonacci hash of the ID that is never 0.
 fn hash_of(accuser: NodeId) -> u16 {
     let mixed = accuser.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     u16::try_from(mixed).expect("the upper quarter fits").max(1)
@@ -122,11 +131,14 @@ impl Slab {
     }
 
     fn get(&self, index: MemberIndex) -> Option<&Suspicion> {
-        self.slot(index).map(|slot| &self.entries[slot].1)
+        let (_, suspicion) = &self.entries[self.slot(index)?];
+        Some(suspicion)
     }
 
     fn get_mut(&mut self, index: MemberIndex) -> Option<&mut Suspicion> {
-        self.slot(index).map(|slot| &mut self.entries[slot].1)
+        let slot = self.slot(index)?;
+        let (_, suspicion) = &mut self.entries[slot];
+        Some(suspicion)
     }
 
     /// Adds the suspicion of a position that has none.
@@ -278,11 +290,10 @@ impl Suspicions {
         self.zones.get(&zone).copied().unwrap_or(0)
     }
 
-    /// Returns the latest accuser, and whether it reported that the member has left.
-    pub(super) fn accuser(&self, index: MemberIndex) -> Option<(NodeId, bool)> {
-        self.all
-            .get(index)
-            .map(|suspicion| (suspicion.latest_accuser, suspicion.cause == Cause::ReportedLeft))
+    /// Returns the latest accuser of a suspect.
+    pub(super) fn accuser(&self, index: MemberIndex) -> Option<Accuser> {
+        let suspicion = self.all.get(index)?;
+        Some(Accuser { id: suspicion.latest_accuser, reported_left: suspicion.cause == Cause::ReportedLeft })
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -291,7 +302,10 @@ impl Suspicions {
 
     /// Returns the next action that is due. A suspicion that has timed out is removed.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<Due> {
-        let index = self.order.first().filter(|(due, _)| *due <= now)?.1;
+        let (due, index) = *self.order.first()?;
+        if due > now {
+            return None;
+        }
         let suspicion = self.all.get(index)?;
         if !suspicion.is_notified {
             self.change(index, |suspicion| suspicion.is_notified = true);
@@ -337,20 +351,21 @@ impl Swim {
     /// The network was probably the cause, and has recovered. So the others are about to refute their
     /// suspicions too, and must not time out before that.
     pub(super) fn grant_grace_period(&mut self) {
-        if self.suspicions.len() >= MANY_SUSPECTS
-            && self.config.caution.doubt
-            && !self.handle_mass_suspicion_answer()
-        {
+        if self.suspicions.len() < MANY_SUSPECTS || !self.config.caution.doubt {
+            return;
+        }
+        let is_mass_suspicion = self.handle_mass_suspicion_answer();
+        if !is_mass_suspicion {
             self.suspicions.grant_grace_period(self.now + self.period());
         }
     }
 
-    /// Checks whether the sender of a datagram is one of many suspects.
+    /// Gives all suspects more time if the sender of a datagram is one of many.
     pub(super) fn on_datagram_from(&mut self, id: NodeId) {
-        let is_suspect = |swim: &Swim| {
-            swim.table.find(id).is_some_and(|index| swim.table.entry(index).state == State::Suspect)
-        };
-        if self.suspicions.len() >= MANY_SUSPECTS && is_suspect(self) {
+        if self.suspicions.len() >= MANY_SUSPECTS
+            && let Some(index) = self.table.find(id)
+            && self.table.entry(index).state == State::Suspect
+        {
             self.grant_grace_period();
         }
     }
@@ -458,7 +473,10 @@ mod tests {
             suspicions.begin(index(number), accusation, at(u64::from(number)));
         }
         for number in (0..100).map(|step| step * 37 % 100) {
-            assert_eq!(suspicions.accuser(index(number)), Some((node(u64::from(number) + 1), false)));
+            assert_eq!(
+                suspicions.accuser(index(number)),
+                Some(Accuser { id: node(u64::from(number) + 1), reported_left: false })
+            );
             suspicions.end(index(number));
             assert_eq!(suspicions.accuser(index(number)), None);
         }

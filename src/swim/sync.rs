@@ -36,21 +36,27 @@ use serde::{Deserialize, Serialize};
 use super::member::State;
 use super::message::{Body, Header, Kind};
 use super::send::FirstItem;
-use super::state::{Purpose, Syncing};
+use super::state::{FailedSync, Notice, Purpose, Syncing};
 use super::table::{BUCKETS, MemberIndex};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
-use crate::base::primitives::to_usize;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum number of entries in one answer. The rest is compared next time.
 const KNOWN_MAX: usize = 20_000;
+/// Maximum number of entries that are read from one message. An answer exceeds [`KNOWN_MAX`] by up to one bucket.
+const RECEIVED_ENTRIES_MAX: usize = KNOWN_MAX * 2;
+
 /// Maximum number of records from a table that are passed on by gossip. If there are more, none is.
 const GOSSIPED_RECORDS_MAX: usize = 64;
 /// Maximum number of accused members that wait to be notified. Further ones are not added.
 const ACCUSED_MAX: usize = 65_536;
 /// Maximum number of accused members that are notified per gossip interval.
 const NOTIFIED_PER_INTERVAL_MAX: usize = 64;
+/// Number of periods in which a notified member can refute an accusation, before it becomes a suspect.
+const REFUTATION_PERIODS: u32 = 2;
+
 /// Maximum number of comparisons in progress. One of them is reserved for those that this member starts on its
 /// own.
 const IN_PROGRESS_MAX: usize = 3;
@@ -77,7 +83,7 @@ impl Syncing {
         }
     }
 
-    /// Notes that an unknown member was mentioned.
+    /// Records that an unknown member was mentioned.
     pub(super) fn record_unknown_member(&mut self) {
         self.is_incomplete = true;
     }
@@ -93,8 +99,8 @@ impl Syncing {
 
     /// Gives notified members more time after a pause of this process. Refutations may have been missed in it.
     pub(super) fn extend(&mut self, by: Duration) {
-        for (until, _, _) in &mut self.notified {
-            *until = *until + by;
+        for notice in &mut self.notified {
+            notice.deadline = notice.deadline + by;
         }
     }
 }
@@ -128,7 +134,11 @@ impl Swim {
     fn may_sync_with(&self, from: Target) -> bool {
         let is_same_peer = |other: &Target| other.id == from.id;
         let has_failed = !self.table.live().is_empty()
-            && self.syncing.failed.iter().any(|(until, peer)| self.now < *until && is_same_peer(peer));
+            && self
+                .syncing
+                .failed
+                .iter()
+                .any(|failed| self.now < failed.backoff_until && is_same_peer(&failed.peer));
         let is_in_progress = self.syncing.in_progress.iter().any(is_same_peer);
         !has_failed && !is_in_progress && self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX
     }
@@ -183,7 +193,8 @@ impl Swim {
         if self.syncing.failed.len() == FAILED_MAX {
             self.syncing.failed.pop_front();
         }
-        self.syncing.failed.push_back((self.now + self.period().saturating_mul(BACKOFF_PERIODS), peer));
+        let backoff_until = self.now + self.period().saturating_mul(BACKOFF_PERIODS);
+        self.syncing.failed.push_back(FailedSync { backoff_until, peer });
     }
 
     /// Returns the entries in all buckets whose hashes differ from `remote`.
@@ -192,7 +203,7 @@ impl Swim {
         let mut known = Vec::new();
         if remote.len() == BUCKETS {
             // The first bucket is random, so that entries that do not fit are compared another time.
-            let first = to_usize(self.rngs.heal.below(256));
+            let first = to_usize(self.rngs.heal.below(to_u64(BUCKETS)));
             let local = self.table.buckets();
             for bucket in (0..BUCKETS).map(|step| (first + step) % BUCKETS) {
                 if remote[bucket] == local[bucket] {
@@ -217,7 +228,7 @@ impl Swim {
     pub(super) fn handle_differences(&mut self, from: Target, mut buckets: Vec<u8>, mut known: Vec<Known>) {
         buckets.sort_unstable();
         buckets.dedup();
-        known.truncate(KNOWN_MAX * 2);
+        known.truncate(RECEIVED_ENTRIES_MAX);
         known.sort_unstable_by_key(|known| known.id);
         known.dedup_by_key(|known| known.id);
         let mut wanted = Vec::new();
@@ -261,8 +272,8 @@ impl Swim {
         }
         let (state, epoch) = self.state_and_epoch(index);
         let local_hash = self.table.record_hash(index);
-        let is_disputed =
-            remote.epoch == epoch && remote.word != local_hash && remote.word != 0 && local_hash != 0;
+        let have_both_records = remote.word != 0 && local_hash != 0;
+        let is_disputed = remote.epoch == epoch && have_both_records && remote.word != local_hash;
         if is_disputed && state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
             self.accuse(remote.id, epoch);
@@ -299,8 +310,8 @@ impl Swim {
     ) -> Answer {
         let dead_here = self.apply_cards(cards, Some(from));
         self.accuse_all(accused);
-        let indexes = wanted.iter().take(KNOWN_MAX * 2).filter_map(|id| self.table.find(*id));
-        let live = indexes.filter(|index| self.state_and_epoch(*index).0.is_live());
+        let indexes = wanted.iter().take(RECEIVED_ENTRIES_MAX).filter_map(|id| self.table.find(*id));
+        let live = indexes.filter(|index| self.table.entry(*index).state.is_live());
         let cards = live.filter_map(|index| self.current_card(index)).collect();
         Answer::Exchanged { cards, accused: dead_here }
     }
@@ -315,7 +326,7 @@ impl Swim {
     fn apply_cards(&mut self, cards: Vec<Card>, from: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
         let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
         let mut dead = Vec::new();
-        for card in cards.iter().take(KNOWN_MAX * 2) {
+        for card in cards.iter().take(RECEIVED_ENTRIES_MAX) {
             self.apply_card(card, from == Some(card.record.id), should_gossip);
             if let Some(index) = self.table.find(card.record.id)
                 && let (State::Dead | State::Left, epoch) = self.state_and_epoch(index)
@@ -327,7 +338,7 @@ impl Swim {
     }
 
     fn accuse_all(&mut self, accused: Vec<(NodeId, Epoch)>) {
-        for (id, epoch) in accused.into_iter().take(KNOWN_MAX * 2) {
+        for (id, epoch) in accused.into_iter().take(RECEIVED_ENTRIES_MAX) {
             self.accuse(id, epoch);
         }
     }
@@ -362,18 +373,19 @@ impl Swim {
             let to = self.target_at(index);
             self.stats.accusations_passed_on += 1;
             self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Accusation(epoch));
-            self.syncing.notified.push_back((self.now + self.period().saturating_mul(2), id, epoch));
+            let deadline = self.now + self.period().saturating_mul(REFUTATION_PERIODS);
+            self.syncing.notified.push_back(Notice { deadline, id, epoch });
             notified += 1;
         }
     }
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
-        let limit = 3.max(self.table.size() / 20);
+        let limit = self.normal_suspects_max();
         let mut suspected = 0;
         while suspected < limit
-            && let Some((_, id, epoch)) =
-                self.syncing.notified.pop_front_if(|(until, _, _)| *until <= self.now)
+            && let Some(Notice { id, epoch, .. }) =
+                self.syncing.notified.pop_front_if(|notice| notice.deadline <= self.now)
         {
             let Some(index) = self.table.find(id) else { continue };
             let (state, known_epoch) = self.state_and_epoch(index);

@@ -1,14 +1,14 @@
 //! Applies claims about members: changes the table, the gossip queue and the suspicions, and emits events.
 //!
 //! [`check_claim`](super::member::check_claim) decides which claim wins, and this module carries out the decision. Claims
-//! about this member itself are not judged but [refuted](super::own).
+//! about this member itself are not checked but [refuted](super::own).
 
 use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
 
 use super::epoch::Epoch;
 use super::member::{Claim, Record, State, Verdict, check_claim};
-use super::state::{Cause, TimeoutRange, Tombstones};
+use super::state::{Cause, RecentDeath, TimeoutRange, Tombstone, Tombstones};
 use super::suspicion::{Accusation, Due};
 use super::table::MemberIndex;
 use super::{Event, Swim, Target};
@@ -17,6 +17,9 @@ use crate::base::time::Instant;
 
 /// Minimum capacity for dead members, however few members are live.
 const TOMBSTONE_CAPACITY_MIN: usize = 4096;
+/// Capacity for dead members, for each live one.
+const TOMBSTONES_PER_MEMBER: usize = 4;
+
 /// Maximum number of accused members that wait to be notified. Above it, suspects get no notice before their
 /// timeout.
 const NOTICES_MAX: usize = 64;
@@ -24,29 +27,29 @@ const NOTICES_MAX: usize = 64;
 const RECENT_MAX: usize = 64;
 
 impl Tombstones {
-    fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, until: Instant, is_reachable: bool) {
-        self.all.push_back((until, id, epoch));
+    fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, is_reachable: bool) {
+        self.all.push_back(Tombstone { expires_at, id, epoch });
         if !is_reachable {
             return;
         }
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
-        self.recent.push_back((now, id));
+        self.recent.push_back(RecentDeath { died_at: now, id });
     }
 
     /// Returns the number of members that died within the last `window`.
     pub(super) fn recently_dead(&self, now: Instant, window: Duration) -> usize {
-        self.recent.iter().rev().take_while(|(died, _)| now < *died + window).count()
+        self.recent.iter().rev().take_while(|death| now < death.died_at + window).count()
     }
 
     /// Returns a recently dead member by position, the latest first.
     pub(super) fn recent(&self, position: usize) -> Option<NodeId> {
-        self.recent.iter().rev().nth(position).map(|(_, id)| *id)
+        self.recent.iter().rev().nth(position).map(|death| death.id)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.all.front().map(|(until, _, _)| *until)
+        self.all.front().map(|tombstone| tombstone.expires_at)
     }
 }
 
@@ -74,7 +77,9 @@ impl Swim {
             self.stats.implausible += 1;
             return;
         }
-        if let Some(index) = found.filter(|_| known_epoch == Some(record.epoch)) {
+        if let Some(index) = found
+            && known_epoch == Some(record.epoch)
+        {
             self.apply_same_epoch(index, record, metadata);
             return;
         }
@@ -164,10 +169,10 @@ impl Swim {
 
     /// Starts a suspicion, or restarts it with a higher epoch.
     pub(super) fn suspect(&mut self, index: MemberIndex, epoch: Epoch, by: NodeId, cause: Cause) {
-        let (id, state, zone) = {
-            let entry = self.table.entry(index);
-            (entry.id(), entry.state, self.table.zone(index))
-        };
+        let entry = self.table.entry(index);
+        let id = entry.id();
+        let state = entry.state;
+        let zone = self.table.zone(index);
         let held_until = if cause == Cause::Silence { self.check_mass_suspicion(zone) } else { None };
         let accusation = Accusation { by, cause, zone, timeout_range: self.timeout_range(cause), held_until };
         let now_seconds = self.now_seconds();
@@ -202,8 +207,12 @@ impl Swim {
         }
         let found = self.table.find(id);
         match (check_claim(Claim::Dead, epoch, found.map(|index| self.state_and_epoch(index))), found) {
-            (Verdict::Accept, Some(index)) if self.delay_dead_claim(index, epoch) => {}
-            (Verdict::Accept, Some(index)) => self.declare(index, State::Dead, epoch),
+            (Verdict::Accept, Some(index)) => {
+                let is_delayed = self.delay_dead_claim(index, epoch);
+                if !is_delayed {
+                    self.declare(index, State::Dead, epoch);
+                }
+            }
             (Verdict::Accept, None) => self.insert_tombstone(id, epoch, State::Dead),
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
                 self.declare(index, State::Dead, epoch);
@@ -263,7 +272,7 @@ impl Swim {
         let is_already_reported = self
             .suspicions
             .accuser(index)
-            .is_some_and(|(_, reported_left)| reported_left && known_epoch >= epoch);
+            .is_some_and(|accuser| accuser.reported_left && known_epoch >= epoch);
         if !state.is_live() || epoch < known_epoch || is_already_reported {
             return;
         }
@@ -271,7 +280,7 @@ impl Swim {
         self.suspect(index, epoch, from, Cause::ReportedLeft);
     }
 
-    /// Checks that a claim about another member is to be judged.
+    /// Returns whether a Suspect, Dead or Left claim is to be compared with the table.
     ///
     /// Claims against this member are refuted here, and claims with implausible epochs are dropped.
     fn screen_accusation(
@@ -287,7 +296,9 @@ impl Swim {
         }
         let known = self.table.find(id).map(|index| self.table.entry(index).epoch);
         let is_plausible = epoch.is_plausible(true, known, self.wall);
-        self.stats.implausible += u64::from(!is_plausible);
+        if !is_plausible {
+            self.stats.implausible += 1;
+        }
         is_plausible
     }
 
@@ -368,16 +379,17 @@ impl Swim {
     }
 
     fn limit_tombstones(&mut self) {
-        let limit = TOMBSTONE_CAPACITY_MIN.max(4 * self.table.size());
+        let limit = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.size());
         while self.tombstones.all.len() > limit {
             self.remove_oldest_tombstone();
         }
     }
 
     fn remove_oldest_tombstone(&mut self) {
-        let (_, id, epoch) = self.tombstones.all.pop_front().expect("the caller has seen a tombstone");
+        let Tombstone { id, epoch, .. } =
+            self.tombstones.all.pop_front().expect("the caller has seen a tombstone");
         let Some(index) = self.table.find(id) else { return };
-        if self.state_and_epoch(index).0.is_live() || self.state_and_epoch(index).1 != epoch {
+        if self.table.entry(index).state.is_live() || self.table.entry(index).epoch != epoch {
             return;
         }
         self.broadcasts.remove(index);

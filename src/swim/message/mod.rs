@@ -24,7 +24,9 @@ use super::member::{CompactAddress, Record};
 use crate::base::id::{ClusterName, NodeId};
 
 /// Protocol version (major, minor). Members with different major versions cannot communicate.
-pub const VERSION: (u8, u8) = (1, 0);
+pub const VERSION: (u8, u8) = (MAJOR_VERSION, MINOR_VERSION);
+pub(super) const MAJOR_VERSION: u8 = 1;
+const MINOR_VERSION: u8 = 0;
 
 /// Maximum size of a member's metadata in bytes.
 pub const METADATA_MAX: usize = 64 * 1024;
@@ -37,6 +39,12 @@ const MAGIC: [u8; 2] = *b"Rv";
 const HEADER_BYTES: usize = 50;
 /// Offset of the kind in a datagram.
 const KIND_OFFSET: usize = 8;
+
+/// Bit of [`Header::is_settled`] in the flags.
+const FLAG_SETTLED: u8 = 1;
+
+/// Bit of [`Header::is_overwhelmed`] in the flags.
+const FLAG_OVERWHELMED: u8 = 2;
 
 /// Returns the tag of a cluster, with which datagrams of other clusters are recognized.
 ///
@@ -132,6 +140,14 @@ pub(super) struct Header {
     pub(super) membership_hash: u64,
 }
 
+impl Header {
+    fn flags(&self) -> u8 {
+        let settled = if self.is_settled { FLAG_SETTLED } else { 0 };
+        let overwhelmed = if self.is_overwhelmed { FLAG_OVERWHELMED } else { 0 };
+        settled | overwhelmed
+    }
+}
+
 /// Additional fields that some kinds have after the header.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Body {
@@ -190,14 +206,14 @@ pub(super) struct Datagram<'a> {
 impl<'a> Datagram<'a> {
     /// Parses a datagram, including all of its updates.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
-        let mut reader = Reader(bytes);
+        let mut reader = Reader::new(bytes);
         let (header, is_supported) = reader.header()?;
         if !is_supported && header.kind != Kind::VersionMismatch {
             return Err(Malformed::Version);
         }
         let length = reader.byte()?;
-        let body = Reader(reader.take(usize::from(length))?).body(header.kind)?;
-        let datagram = Datagram { header, body, updates: reader.0 };
+        let body = Reader::new(reader.take(usize::from(length))?).body(header.kind)?;
+        let datagram = Datagram { header, body, updates: reader.rest };
         let mut updates = datagram.updates();
         while let Some(update) = updates.next_or_error() {
             update?;
@@ -213,7 +229,7 @@ impl<'a> Datagram<'a> {
     /// Returns the updates of known kinds, at most [`UPDATES_MAX`].
     pub(super) fn updates(&self) -> Updates<'a> {
         let generation = self.header.source_epoch.generation();
-        Updates { reader: Reader(self.updates), generation, remaining: UPDATES_MAX }
+        Updates { reader: Reader::new(self.updates), generation, remaining: UPDATES_MAX }
     }
 }
 
@@ -229,9 +245,10 @@ pub(super) struct Updates<'a> {
 }
 
 impl<'a> Updates<'a> {
+    /// Reads the next update, or returns `None` at the end. An update of an unknown kind is `Ok(None)`.
     #[inline(always)]
     fn next_or_error(&mut self) -> Option<Result<Option<Update<'a>>, Malformed>> {
-        if self.reader.0.is_empty() || self.remaining == 0 {
+        if self.reader.rest.is_empty() || self.remaining == 0 {
             return None;
         }
         self.remaining -= 1;
@@ -255,18 +272,24 @@ impl<'a> Iterator for Updates<'a> {
 
 /// Reads numbers from the front of a byte slice.
 #[derive(Clone, Copy)]
-struct Reader<'a>(&'a [u8]);
+struct Reader<'a> {
+    rest: &'a [u8],
+}
 
 impl<'a> Reader<'a> {
+    #[inline(always)]
+    fn new(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { rest: bytes }
+    }
     fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.0.split_at_checked(length).ok_or(Malformed::Truncated)?;
-        self.0 = rest;
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or(Malformed::Truncated)?;
+        self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
-        self.0 = rest;
+        let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
+        self.rest = rest;
         Ok(*taken)
     }
 
@@ -281,9 +304,9 @@ impl<'a> Reader<'a> {
     /// Reads a number of at most 32 bits: seven bits per byte, the lowest first. Nearly all are one byte long.
     #[inline(always)]
     fn varint(&mut self) -> Result<u32, Malformed> {
-        match self.0.split_first() {
+        match self.rest.split_first() {
             Some((byte, rest)) if *byte < 0x80 => {
-                self.0 = rest;
+                self.rest = rest;
                 Ok((*byte).into())
             }
             Some(_) | None => self.long_varint(),
@@ -322,11 +345,11 @@ impl<'a> Reader<'a> {
 
     /// Reads the header. The flag tells whether its major version is supported.
     fn header(&mut self) -> Result<(Header, bool), Malformed> {
-        if !self.0.starts_with(&MAGIC) {
-            return Err(if self.0.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
+        if !self.rest.starts_with(&MAGIC) {
+            return Err(if self.rest.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
         }
         let header_bytes: [u8; HEADER_BYTES] = self.array()?;
-        let mut head = Reader(&header_bytes[MAGIC.len()..]);
+        let mut head = Reader::new(&header_bytes[MAGIC.len()..]);
         let [major, _minor] = head.array()?;
         let cluster = head.array()?;
         let kind = KINDS.get(usize::from(head.byte()?)).copied();
@@ -334,13 +357,13 @@ impl<'a> Reader<'a> {
         let source = head.node()?;
         let header = Header {
             cluster,
-            kind: if major == VERSION.0 {
+            kind: if major == MAJOR_VERSION {
                 kind.ok_or(Malformed::Kind)?
             } else {
                 kind.unwrap_or(Kind::Gossip)
             },
-            is_settled: flags & 1 != 0,
-            is_overwhelmed: flags & 2 != 0,
+            is_settled: flags & FLAG_SETTLED != 0,
+            is_overwhelmed: flags & FLAG_OVERWHELMED != 0,
             source,
             source_epoch: Epoch::new(u64::from_le_bytes(head.array()?)),
             source_boot: u32::from_le_bytes(head.array()?),
@@ -348,7 +371,7 @@ impl<'a> Reader<'a> {
             sequence: u32::from_le_bytes(head.array()?),
             membership_hash: u64::from_le_bytes(head.array()?),
         };
-        Ok((header, major == VERSION.0))
+        Ok((header, major == MAJOR_VERSION))
     }
 
     fn body(mut self, kind: Kind) -> Result<Body, Malformed> {
@@ -368,7 +391,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn next_update(&mut self, base: u32) -> Result<Option<Update<'a>>, Malformed> {
         let [kind, length] = self.array()?;
-        Reader(self.take(usize::from(length))?).update(kind, base)
+        Reader::new(self.take(usize::from(length))?).update(kind, base)
     }
 
     #[inline(always)]
@@ -386,7 +409,7 @@ impl<'a> Reader<'a> {
                 let metadata_version = self.varint()?;
                 let has_metadata = metadata_version > 0;
                 let metadata_hash = if has_metadata { u32::from_le_bytes(self.array()?) } else { 0 };
-                let metadata = Some(self.0).filter(|bytes| has_metadata && !bytes.is_empty());
+                let metadata = (has_metadata && !self.rest.is_empty()).then_some(self.rest);
                 let record = Record { id, epoch, address, boot, zone, metadata_version, metadata_hash };
                 Update::Alive { record, metadata }
             }
@@ -403,6 +426,7 @@ const KIND_SUSPECT: u8 = 2;
 const KIND_DEAD: u8 = 3;
 const KIND_LEFT: u8 = 4;
 
+/// Maps a signed difference to a number that is small if its magnitude is, as in Protocol Buffers.
 fn zigzag(difference: u32) -> u32 {
     (difference << 1) ^ if difference >> 31 == 1 { u32::MAX } else { 0 }
 }
@@ -426,10 +450,11 @@ impl Writer {
         bytes.resize(HEADER_BYTES + 1, 0);
         let head: &mut [u8; HEADER_BYTES + 1] = bytes.first_chunk_mut().expect("it was just made so long");
         head[..2].copy_from_slice(&MAGIC);
-        (head[2], head[3]) = VERSION;
+        head[2] = MAJOR_VERSION;
+        head[3] = MINOR_VERSION;
         head[4..8].copy_from_slice(&header.cluster);
         head[KIND_OFFSET] = u8::try_from(header.kind.number()).expect("there are few kinds");
-        head[9] = u8::from(header.is_settled) | u8::from(header.is_overwhelmed) << 1;
+        head[9] = header.flags();
         head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
         head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
         head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
@@ -479,6 +504,7 @@ impl Writer {
         self.bytes
     }
 
+    /// Drops an update that does not fit, and returns `false` as the result of [`push`](Self::push).
     fn undo(&mut self, start: usize) -> bool {
         self.bytes.truncate(start);
         false

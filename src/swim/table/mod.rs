@@ -253,7 +253,9 @@ impl Table {
     fn compute_buckets(&self) -> Vec<u64> {
         let mut buckets = vec![0; BUCKETS];
         for (position, entry) in self.entries.iter().enumerate() {
-            if let Some(id) = entry.id.filter(|_| entry.state.is_live()) {
+            if let Some(id) = entry.id
+                && entry.state.is_live()
+            {
                 buckets[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(position));
             }
         }
@@ -321,11 +323,9 @@ impl Table {
             return 0;
         }
         let ip = self.compact_address(index).ip;
-        let [front, back] = [0, 8].map(|at| {
-            let mut half = [0; 8];
-            half.copy_from_slice(&ip[at..at + 8]);
-            u64::from_le_bytes(half)
-        });
+        let (halves, _) = ip.as_chunks::<8>();
+        let front = u64::from_le_bytes(halves[0]);
+        let back = u64::from_le_bytes(halves[1]);
         let process = u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
         let mixed = [front, back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
@@ -364,6 +364,7 @@ impl Table {
             self.entries[index.as_usize()] = entry;
         }
         self.set_details(index, Details::of(record));
+        // The load factor stays at most 80%.
         if self.len() * 5 > self.cells.len() * 4 {
             self.grow();
         } else {
@@ -391,7 +392,9 @@ impl Table {
             self.remove_from_list(index);
         }
         let entry = &mut self.entries[index.as_usize()];
-        entry.is_record_outdated |= epoch > entry.epoch && index != MemberIndex::OWN;
+        if epoch > entry.epoch && index != MemberIndex::OWN {
+            entry.is_record_outdated = true;
+        }
         entry.state = state;
         entry.epoch = epoch;
         if before != state {
@@ -499,7 +502,9 @@ impl Table {
                 assert_eq!(entry.state.is_live(), is_live, "node {} is among the wrong ones", entry.id());
                 assert_eq!(self.position(*index), position);
                 assert_eq!(self.find(entry.id()), Some(*index));
-                hash ^= if is_live { self.fingerprint(*index) } else { 0 };
+                if is_live {
+                    hash ^= self.fingerprint(*index);
+                }
             }
         }
         assert_eq!(hash, self.hash, "the membership hash is that of the live members");
