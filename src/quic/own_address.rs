@@ -45,7 +45,10 @@ pub(crate) fn derive<'a>(
         // Many systems map their own name to a loopback address.
         let found =
             Vec::from_iter(resolve(peer).filter(|address| peer.is_local() || !address.ip().is_loopback()));
-        (!found.is_empty()).then(|| found.into_iter().filter_map(source_to).filter(listens_at).collect())
+        if found.is_empty() {
+            return None;
+        }
+        Some(found.into_iter().filter_map(source_to).filter(listens_at).collect())
     };
     let all = if_addrs::get_if_addrs().unwrap_or_default();
     let having = |is_up| {
@@ -106,7 +109,7 @@ impl Host {
         let usable =
             |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
         let own = usable(&self.interfaces);
-        let known = only(&(&own & &self.members));
+        let known = only(&own.intersection(&self.members).copied().collect());
         if known.is_none()
             && let Some(down) = self.down.intersection(&self.members).next()
         {
@@ -138,7 +141,10 @@ impl Host {
         } else {
             // The names of the peers may fail to resolve because the link to them is down.
             let candidates = if self.routes.is_empty() { own.clone() } else { &own | &usable(&self.down) };
-            only(&candidates).filter(|ip| own.contains(ip)).ok_or(NoOwnAddress::SeveralInterfaces(candidates))
+            match only(&candidates) {
+                Some(ip) if own.contains(&ip) => Ok(ip),
+                Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
+            }
         }
     }
 }
@@ -146,7 +152,8 @@ impl Host {
 /// Returns the only address of the lowest IP version among these.
 fn only(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
     let first = addresses.first()?;
-    (addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4()).count() == 1).then_some(*first)
+    let same_version = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4());
+    (same_version.count() == 1).then_some(*first)
 }
 
 #[cfg(test)]

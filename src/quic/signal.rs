@@ -11,26 +11,32 @@ use crate::base::primitives::lock;
 
 /// A value that all clones share.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Signal<T>(Arc<(Mutex<T>, Notify)>);
+pub(super) struct Signal<T>(Arc<Shared<T>>);
+
+#[derive(Debug, Default)]
+struct Shared<T> {
+    value: Mutex<T>,
+    changed: Notify,
+}
 
 impl<T: Clone> Signal<T> {
     pub(super) fn new(value: T) -> Signal<T> {
-        Signal(Arc::new((Mutex::new(value), Notify::new())))
+        Signal(Arc::new(Shared { value: Mutex::new(value), changed: Notify::new() }))
     }
 
     pub(super) fn get(&self) -> T {
-        lock(&self.0.0).clone()
+        lock(&self.0.value).clone()
     }
 
     pub(super) fn set(&self, value: T) {
-        *lock(&self.0.0) = value;
-        self.0.1.notify_waiters();
+        *lock(&self.0.value) = value;
+        self.0.changed.notify_waiters();
     }
 
     /// Waits until `find` returns something for the value.
     pub(super) async fn wait_for<U>(&self, mut find: impl FnMut(T) -> Option<U>) -> U {
         loop {
-            let changed = self.0.1.notified();
+            let changed = self.0.changed.notified();
             match find(self.get()) {
                 Some(found) => return found,
                 None => changed.await,

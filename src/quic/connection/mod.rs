@@ -34,7 +34,7 @@ use crate::base::id::ClusterName;
 use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
 
-/// Maximum number of bytes that are read or written at once. A timeout applies to each such piece of a frame.
+/// Maximum number of bytes that are read or written at once. A timeout applies to each such chunk of a frame.
 const PIECE_BYTES: usize = 64 * 1024;
 /// Number of bytes per stream that may be in memory without being counted by the quota.
 const UNCOUNTED_BYTES: usize = 4 * 1024;
@@ -156,15 +156,16 @@ pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
 }
 
 /// Shortest and longest interval between two checks whether the node has completed the handshake.
-const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(10));
+const HANDSHAKE_POLL_MIN: Duration = Duration::from_micros(500);
+const HANDSHAKE_POLL_MAX: Duration = Duration::from_millis(10);
 
 /// Waits until the node has accepted our certificate.
 ///
 /// A TLS 1.3 client may send data before that, and the data would be lost if the node rejects the certificate.
 pub(super) async fn accepted(connection: Connection) -> Result<Connection, ConnectionError> {
     while connection.stats().frame_rx.handshake_done == 0 {
-        let pause = (connection.rtt() / 4).clamp(LOOK_INTERVAL.0, LOOK_INTERVAL.1);
-        if let Ok(error) = timeout(pause, connection.closed()).await {
+        let interval = (connection.rtt() / 4).clamp(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX);
+        if let Ok(error) = timeout(interval, connection.closed()).await {
             return Err(error);
         }
     }
@@ -195,29 +196,34 @@ pub(super) struct FrameReader {
     buffer: BytesMut,
     /// Maximum size of a frame's body in bytes.
     longest: usize,
-    /// Maximum time for each piece of a frame that has begun.
+    /// Maximum time for each chunk of a frame that has begun.
     patience: Duration,
-    /// Deadline for the current piece; `None` until its first byte has arrived.
+    /// Deadline for the current chunk; `None` until its first byte has arrived.
     due: Option<Instant>,
     /// Memory reserved for a long frame; `None` if memory is not counted. It is reserved for the whole frame at once.
     /// Otherwise many unfinished frames could wait for each other's memory.
     reservation: Option<Reservation>,
     /// Size of the last frame in bytes.
     last: usize,
-    /// Where to note the time at which a frame that had begun has last continued.
+    /// Receives the time at which more of an incomplete frame has last arrived.
     continued: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
 impl FrameReader {
     pub(super) fn new(stream: RecvStream, patience: Duration, longest: usize) -> FrameReader {
-        let buffer = BytesMut::new();
-        let due = None;
-        let reservation = None;
-        let last = 0;
-        FrameReader { stream, buffer, longest, patience, due, reservation, last, continued: None }
+        FrameReader {
+            stream,
+            buffer: BytesMut::new(),
+            longest,
+            patience,
+            due: None,
+            reservation: None,
+            last: 0,
+            continued: None,
+        }
     }
 
-    /// Notes in `continued` when more of a long frame has arrived.
+    /// Records in `continued` when more of a long frame has arrived.
     pub(super) fn with_progress(self, continued: Arc<Mutex<Option<Instant>>>) -> FrameReader {
         FrameReader { continued: Some(continued), ..self }
     }
@@ -250,11 +256,15 @@ impl FrameReader {
                     drop(self.take_last_reservation());
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
-                Decoded::Incomplete { missing } if length + missing > self.longest + HEADER_BYTES => {
-                    return Err(CloseReason::TooLong(self.longest));
+                Decoded::Incomplete { missing } => {
+                    if length + missing > self.longest + HEADER_BYTES {
+                        return Err(CloseReason::TooLong(self.longest));
+                    }
+                    let is_open = self.read(missing).await?;
+                    if !is_open {
+                        return Ok(None);
+                    }
                 }
-                Decoded::Incomplete { missing } if !self.read(missing).await? => return Ok(None),
-                Decoded::Incomplete { .. } => {}
             }
         }
     }
@@ -273,7 +283,9 @@ impl FrameReader {
     /// ended.
     async fn read(&mut self, missing: usize) -> Result<bool, CloseReason> {
         let whole = self.buffer.len() + missing;
-        if let (Some(reservation), true) = (&mut self.reservation, whole > UNCOUNTED_BYTES) {
+        if whole > UNCOUNTED_BYTES
+            && let Some(reservation) = &mut self.reservation
+        {
             let due = *self.due.get_or_insert_with(|| Instant::now() + self.patience);
             let grown = timeout_at(due, reservation.grow_to(whole)).await;
             grown.map_err(|_| CloseReason::NoRoom(self.patience))?;
@@ -291,10 +303,13 @@ impl FrameReader {
             timeout_at(due, read).await.map_err(|_| CloseReason::Stalled(self.patience))?
         };
         let Ok(Some(chunk)) = read else { return Ok(false) };
-        if (self.buffer.len() % PIECE_BYTES) + chunk.bytes.len() >= PIECE_BYTES {
+        let completes_chunk = (self.buffer.len() % PIECE_BYTES) + chunk.bytes.len() >= PIECE_BYTES;
+        if completes_chunk {
             self.due = None;
         }
-        if let Some(continued) = self.continued.as_ref().filter(|_| !self.buffer.is_empty()) {
+        if !self.buffer.is_empty()
+            && let Some(continued) = &self.continued
+        {
             *lock(continued) = Some(Instant::now());
         }
         self.buffer.extend_from_slice(&chunk.bytes);
@@ -307,11 +322,12 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
     let text = error.to_string();
     // If the peer closed the connection, it rejected our certificate; otherwise we rejected the peer's.
     let is_closed_by_peer = matches!(error, ConnectionError::ConnectionClosed(_));
-    let (whose, ours) = if is_closed_by_peer { ("our", "its") } else { ("its", "ours") };
+    let whose = if is_closed_by_peer { "our" } else { "its" };
     match Reason::of(error) {
         Reason::OtherAuthority => {
+            let verifier = if is_closed_by_peer { "its" } else { "ours" };
             format!(
-                "{whose} certificate was issued by another authority than {ours} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
+                "{whose} certificate was issued by another authority than {verifier} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
             )
         }
         Reason::OtherName if is_closed_by_peer => format!(

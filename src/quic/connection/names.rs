@@ -69,6 +69,13 @@ struct Name {
     lookup: Option<Signal<Option<LookupResult>>>,
 }
 
+/// A lookup in progress.
+struct Lookup {
+    result: Signal<Option<LookupResult>>,
+    /// Addresses in the last answer that had any.
+    cached: Vec<SocketAddr>,
+}
+
 /// Addresses of a name.
 pub(in crate::quic) struct Resolved {
     pub(in crate::quic) addresses: Vec<SocketAddr>,
@@ -90,9 +97,9 @@ impl Names {
         self: &Arc<Self>,
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
-        let (lookup, earlier) = self.look_up(name);
-        let answer = lookup.wait_for(|answer| answer);
-        let answer = if earlier.is_empty() {
+        let Lookup { result, cached } = self.look_up(name);
+        let answer = result.wait_for(|answer| answer);
+        let answer = if cached.is_empty() {
             answer.await
         } else {
             let late = || Err(Arc::new(io::Error::other("no name server has answered yet")));
@@ -100,18 +107,18 @@ impl Names {
         };
         match answer {
             Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
-            Err(error) if earlier.is_empty() || error.kind() == io::ErrorKind::NotFound => Err(error),
-            Err(error) => Ok(Resolved { addresses: earlier, lookup_error: Some(error) }),
+            Err(error) if cached.is_empty() || error.kind() == io::ErrorKind::NotFound => Err(error),
+            Err(error) => Ok(Resolved { addresses: cached, lookup_error: Some(error) }),
         }
     }
 
-    /// Begins a lookup, or joins the one in progress. Also returns the addresses of the last answer.
-    fn look_up(self: &Arc<Self>, name: &PeerName) -> (Signal<Option<LookupResult>>, Vec<SocketAddr>) {
+    /// Begins a lookup, or joins the one in progress.
+    fn look_up(self: &Arc<Self>, name: &PeerName) -> Lookup {
         let mut looked_up = lock(&self.looked_up);
         let known = looked_up.entry(name.clone()).or_default();
-        // A lookup whose resolver has panicked has ended without being noted.
+        // A lookup whose resolver has panicked has ended without being recorded.
         if let Some(lookup) = known.lookup.clone().filter(|lookup| lookup.get().is_none()) {
-            return (lookup, known.addresses.clone());
+            return Lookup { result: lookup, cached: known.addresses.clone() };
         }
         let lookup = Signal::new(None);
         let mut ends = lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
@@ -119,7 +126,7 @@ impl Names {
         let names = Arc::clone(self);
         let answer = self.resolver.resolve(name);
         let name = name.clone();
-        let earlier = known.addresses.clone();
+        let cached = known.addresses.clone();
         drop(looked_up);
         spawn(async move {
             let answer = timeout(LOOKUP_TIMEOUT, answer).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
@@ -128,7 +135,7 @@ impl Names {
             ends.value = Some(answer);
             drop(ends);
         });
-        (lookup, earlier)
+        Lookup { result: lookup, cached }
     }
 
     fn note(&self, name: PeerName, answer: &LookupResult) {

@@ -21,7 +21,11 @@ use crate::node::Caller;
 const KEPT_MAX: usize = 1024;
 
 /// Key of a holder: all callers with the same rights and the same address share one quota.
-pub(in crate::quic) type QuotaKey = (Caller, IpAddr);
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(in crate::quic) struct QuotaKey {
+    pub(in crate::quic) caller: Caller,
+    address: IpAddr,
+}
 
 /// Returns the key for a caller at this address. The owner of one IPv6 address usually has 2⁶⁴ of them, so the whole
 /// /64 network counts as one.
@@ -30,7 +34,7 @@ pub(in crate::quic) fn holder(caller: Caller, address: IpAddr) -> QuotaKey {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
         address @ IpAddr::V4(_) => address,
     };
-    (caller, address)
+    QuotaKey { caller, address }
 }
 
 /// A limited resource that many holders share.
@@ -171,14 +175,13 @@ impl Reservation {
         let mut waiting = {
             let (wake, woken) = oneshot::channel();
             let holder = self.holder;
-            let amount = more;
             let mut usage = lock(&self.quota.usage);
             usage.last_waiter += 1;
             let number = usage.last_waiter;
-            usage.waiting.insert(number, Waiter { holder, amount, wake });
+            usage.waiting.insert(number, Waiter { holder, amount: more, wake });
             // A release between the failed attempt and this registration woke no task, so try again.
             usage.serve(self.quota.size);
-            PendingReservation { quota: &self.quota, number, holder, amount, woken, is_over: false }
+            PendingReservation { quota: &self.quota, number, holder, amount: more, woken, is_over: false }
         };
         let _ = (&mut waiting.woken).await;
         waiting.is_over = true;

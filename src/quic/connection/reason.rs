@@ -5,6 +5,17 @@ use quinn::ConnectionError;
 /// First QUIC error code for TLS alerts (RFC 9001 §4.8).
 const TLS_ALERTS: u64 = 0x100;
 
+// TLS alerts (RFC 8446 §6).
+const BAD_CERTIFICATE: u64 = 42;
+const UNSUPPORTED_CERTIFICATE: u64 = 43;
+const CERTIFICATE_EXPIRED: u64 = 45;
+const CERTIFICATE_UNKNOWN: u64 = 46;
+const UNKNOWN_CA: u64 = 48;
+const DECRYPT_ERROR: u64 = 51;
+const PROTOCOL_VERSION: u64 = 70;
+const CERTIFICATE_REQUIRED: u64 = 116;
+const NO_APPLICATION_PROTOCOL: u64 = 120;
+
 /// Reason why a connection is rejected.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::quic) enum Reason {
@@ -94,13 +105,13 @@ impl Reason {
             | ConnectionError::CidsExhausted => return Reason::Handshake,
         };
         match code.checked_sub(TLS_ALERTS) {
-            Some(116) => Reason::NoCertificate,
-            Some(45) => Reason::Expired,
+            Some(CERTIFICATE_REQUIRED) => Reason::NoCertificate,
+            Some(CERTIFICATE_EXPIRED) => Reason::Expired,
             // If another authority has the same name, the certificate's signature does not match its key, which
-            // causes the alert `decrypt_error` (51).
-            Some(48 | 51) => Reason::OtherAuthority,
-            Some(42 | 43 | 46) => Reason::OtherName,
-            Some(70 | 120) => Reason::OtherProtocol,
+            // causes the alert `decrypt_error`.
+            Some(UNKNOWN_CA | DECRYPT_ERROR) => Reason::OtherAuthority,
+            Some(BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN) => Reason::OtherName,
+            Some(PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL) => Reason::OtherProtocol,
             _ => Reason::Handshake,
         }
     }

@@ -36,7 +36,7 @@ pub struct CertificateReloader {
 
 /// Maximum time for which a refused client waits for its files.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before unusable files are read a second time. A certificate and its key are replaced one after the other.
+/// Delay before unusable files are read a second time. A certificate and its key are replaced one after the other.
 const SETTLING_TIME: Duration = Duration::from_millis(100);
 
 /// Files that are reloaded when they change.
@@ -201,7 +201,9 @@ impl CertificateReloader {
         }
         let error = loaded.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+        if error != last_error
+            && let Some(error) = &error
+        {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
         *lock(&self.last_error) = error;
@@ -210,7 +212,9 @@ impl CertificateReloader {
 
     async fn load(&self, followed: &mut Followed) -> Result<(), RenewalError> {
         let found = read_aside(followed.files.clone()).await.transpose()?;
-        if let Some(found) = found.filter(|found| *found != followed.current) {
+        if let Some(found) = found
+            && found != followed.current
+        {
             self.renew(&found)?;
             tracing::info!("the certificates were renewed");
             followed.current = found;

@@ -19,7 +19,7 @@ use super::endpoint::Endpoint;
 
 /// Content of the stream with which the accepting side announces its new certificate.
 const NOTICE: &[u8] = b"renewed";
-/// Pause after a failed dial of the next connection.
+/// Delay after a failed dial of the next connection.
 pub(in crate::quic) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 async fn renewed(endpoint: &Endpoint, generation: u64) {

@@ -8,11 +8,13 @@ use socket2::{Domain, Socket, Type};
 /// Binds a socket. `[::]` also accepts IPv4, whatever the system's default, and is `0.0.0.0` on a host without IPv6.
 pub(crate) fn bind(mut address: SocketAddr, kind: Type) -> io::Result<Socket> {
     let socket = if address.ip() == Ipv6Addr::UNSPECIFIED {
-        let both = Socket::new(Domain::IPV6, kind, None);
-        both.and_then(|socket| socket.set_only_v6(false).map(|()| socket)).or_else(|_| {
-            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
-            Socket::new(Domain::IPV4, kind, None)
-        })?
+        match dual_stack(kind) {
+            Ok(socket) => socket,
+            Err(_) => {
+                address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+                Socket::new(Domain::IPV4, kind, None)?
+            }
+        }
     } else {
         Socket::new(Domain::for_address(address), kind, None)?
     };
@@ -20,6 +22,12 @@ pub(crate) fn bind(mut address: SocketAddr, kind: Type) -> io::Result<Socket> {
         socket.set_reuse_address(true)?;
     }
     socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+fn dual_stack(kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, kind, None)?;
+    socket.set_only_v6(false)?;
     Ok(socket)
 }
 

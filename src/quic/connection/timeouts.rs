@@ -1,13 +1,13 @@
 //! The timeouts of an endpoint's connections. Those of a node grow with its election timeout.
 //!
 //! QUIC uses the shorter idle timeout of the two ends. A client keeps the default, because it fails over only when its
-//! connection ends. So a link is as patient as the less patient of its nodes, and a client notices a crash as early with any node.
+//! connection ends. So a link has the shorter timeout of its two nodes, and a client notices a crash as early with any node.
 
 use core::time::Duration;
 
 /// Default of the maximum time for connecting, after the name was resolved.
 ///
-/// A longer dial starts new attempts at this interval. QUIC doubles its pauses, so the earlier ones would be late to find a node
+/// A longer dial starts new attempts at this interval. QUIC doubles its backoff, so the earlier ones would be late to find a node
 /// that has restarted.
 pub(in crate::quic) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle time after which a connection is considered lost, unless [`Timeouts`] lengthens it.

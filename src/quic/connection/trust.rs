@@ -84,7 +84,9 @@ impl Trust {
 
 /// Returns the name and the ID in the certificate of a peer, whether it is trusted or not.
 pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
-    holder_of(&chain_of(connection).ok()?[0]).ok().map(|(_, sender)| sender)
+    let chain = chain_of(connection).ok()?;
+    let (_, sender) = holder_of(&chain[0]).ok()?;
+    Some(sender)
 }
 
 /// The peer of an open connection.

@@ -53,13 +53,17 @@ impl AsyncUdpSocket for Udp {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.state.send(self.socket.get_ref().into(), transmit) {
-            // Without a free descriptor, the datagram is dropped as by a full queue in the network.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.pause_senders().is_err() => {
-                Ok(())
+        let result = self.state.send(self.socket.get_ref().into(), transmit);
+        if let Err(error) = &result
+            && error.kind() == io::ErrorKind::WouldBlock
+        {
+            let paused = self.pause_senders();
+            if paused.is_err() {
+                // Without a free descriptor, the datagram is dropped as by a full queue in the network.
+                return Ok(());
             }
-            sent => sent,
         }
+        result
     }
 
     fn poll_recv(

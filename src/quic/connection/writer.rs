@@ -1,7 +1,7 @@
 //! Writes frames to a stream, so that a long frame does not hold up the other streams of its connection.
 //!
 //! All streams of a connection share its flow control window, and quinn gives free room to whichever writer runs first. So the
-//! writers take turns, one piece at a time. Priorities then decide which of the written pieces is sent first.
+//! writers take turns, one chunk at a time. Priorities then decide which of the written chunks is sent first.
 
 use core::pin::pin;
 use core::time::Duration;
@@ -28,7 +28,7 @@ pub(in crate::quic) struct WriterQueue(Arc<Mutex<()>>);
 pub(in crate::quic) struct FrameWriter {
     pub(in crate::quic) stream: SendStream,
     turns: WriterQueue,
-    /// Time within which the peer must make room for each piece.
+    /// Time within which the peer must make room for each chunk.
     patience: Option<Duration>,
 }
 
@@ -67,7 +67,7 @@ impl FrameWriter {
         let _turn = self.turns.0.lock().await;
         let mut write = pin!(self.stream.write_chunk(piece));
         let Some(patience) = self.patience else { return Ok(write.await.is_ok()) };
-        // Most pieces are written at once, and need no timer.
+        // Most chunks are written at once, and need no timer.
         tokio::select! {
             biased;
             written = &mut write => return Ok(written.is_ok()),

@@ -4,7 +4,7 @@
 //! in the metrics and the audit logs of both clusters. Attempts do not stop altogether, because the member itself may run there
 //! with a wrong certificate, which an operator will correct. Seeds have no backoff, so a wrong seed keeps being reported.
 //!
-//! A member whose certificates were corrected forgets its pauses. It then dials the others, which ends theirs.
+//! A member whose certificates were corrected resets its backoffs. It then dials the others, which ends theirs.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -15,9 +15,9 @@ use crate::base::backoff::Backoff;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
-/// Length of a pause. Each is four times as long as the one before.
+/// Length of a backoff. Each is four times as long as the one before.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
-/// Maximum number of members with a pause. Beyond it, the one with the lowest ID is forgotten.
+/// Maximum number of members with a backoff. Beyond it, the one with the lowest ID is forgotten.
 const MEMBERS_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -34,9 +34,10 @@ struct Pause {
 }
 
 impl DialPauses {
-    /// Ends all pauses if the certificate or the CAs of this member have changed.
+    /// Ends all backoffs if the certificate or the CAs of this member have changed.
     pub(super) fn note_reloads(&mut self, reloads: u64) {
-        if core::mem::replace(&mut self.reloads, reloads) != reloads {
+        if self.reloads != reloads {
+            self.reloads = reloads;
             self.pauses.clear();
         }
     }
@@ -46,7 +47,7 @@ impl DialPauses {
         self.pause_of(member, address).is_some_and(|pause| now < pause.began + pause.length)
     }
 
-    /// Notes that another process has answered at the address of a member.
+    /// Records that another process has answered at the address of a member.
     pub(super) fn note_stranger(&mut self, now: Instant, member: NodeId, address: SocketAddr) {
         // Concurrent dials fail together.
         if self.is_paused(now, member, address) {
@@ -60,7 +61,7 @@ impl DialPauses {
         }
     }
 
-    /// Notes that a member is connected, whichever side has dialed.
+    /// Ends the backoff of a member that is connected, whichever side has dialed.
     pub(super) fn reset(&mut self, member: NodeId) {
         self.pauses.remove(&member);
     }

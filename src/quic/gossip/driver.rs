@@ -143,6 +143,10 @@ impl Driver {
             }
         }
         let lifecycle = self.swim.lifecycle();
-        self.living.send_if_modified(|living| core::mem::replace(living, lifecycle) != lifecycle);
+        self.living.send_if_modified(|published| {
+            let is_modified = *published != lifecycle;
+            *published = lifecycle;
+            is_modified
+        });
     }
 }

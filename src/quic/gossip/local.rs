@@ -51,7 +51,8 @@ impl LocalAddress {
         let is_this_member = ip.is_loopback() && address.port() == listens.port();
         let fits = listens.is_ipv6() || ip.is_ipv4();
         let mut peer = lock(&self.peer);
-        if fits && !is_this_member && (!ip.is_loopback() || peer.is_none_or(|peer| peer.ip().is_loopback())) {
+        let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
+        if fits && !is_this_member && !would_replace_remote {
             *peer = Some(SocketAddr::new(ip, address.port()));
         }
     }

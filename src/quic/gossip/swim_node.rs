@@ -429,7 +429,9 @@ fn identify(
     if let Some(credentials) = &config.credentials {
         let identity = credentials.identity();
         return match identity.caller {
-            Caller::Node(id) if identity.cluster == cluster && [0, id.value()].contains(&config.node_id) => {
+            Caller::Node(id)
+                if identity.cluster == cluster && (config.node_id == 0 || config.node_id == id.value()) =>
+            {
                 Ok((id, cluster, credentials.clone()))
             }
             Caller::Node(_) | Caller::Client | Caller::Operator => {
@@ -446,25 +448,30 @@ fn identify(
 
 /// Returns the timing, with the two fields in milliseconds applied unless they have their defaults.
 fn timing(config: &SwimConfig) -> Timing {
-    let suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms)).filter(|min| !min.is_zero());
-    let given = Timing { suspicion_min: suspicion_min.or(config.timing.suspicion_min), ..config.timing };
+    let suspicion_min = match config.suspect_timeout_ms {
+        0 => config.timing.suspicion_min,
+        millis => Some(Duration::from_millis(millis)),
+    };
+    let given = Timing { suspicion_min, ..config.timing };
     let with_period =
         |period: Duration| Timing { period, probe_timeout: given.probe_timeout.min(period / 2), ..given };
     let period = Duration::from_millis(config.protocol_period_ms);
-    let candidates =
-        if period == Timing::LAN.period { vec![given, with_period(given.period)] } else { Vec::new() };
-    let timing = candidates
-        .into_iter()
-        .find(|timing| timing.validate().is_ok())
-        .unwrap_or_else(|| with_period(period));
-    if ![timing.period, Timing::LAN.period].contains(&given.period) {
+    let has_default_period = period == Timing::LAN.period;
+    let timing = if has_default_period && given.validate().is_ok() {
+        given
+    } else if has_default_period && with_period(given.period).validate().is_ok() {
+        with_period(given.period)
+    } else {
+        with_period(period)
+    };
+    if given.period != timing.period && given.period != Timing::LAN.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
             given.period,
             timing.period
         );
     }
-    if ![timing.probe_timeout, Timing::LAN.probe_timeout].contains(&given.probe_timeout) {
+    if given.probe_timeout != timing.probe_timeout && given.probe_timeout != Timing::LAN.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
             timing.probe_timeout

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   joining node                                                 any member
-//!      ─── its application, and a random number ───────────────►  is the token valid?
+//!      ─── its join request, and a random number ──────────────►  is the token valid?
 //!      ◄── that number, in a datagram to the advertised address ─
 //!      ◄── the member that it would replace, and the settings ───
 //! ```
@@ -68,13 +68,16 @@ pub(super) async fn inspect(
             Err(Outcome::no_leader())
         }
     };
-    // No name is resolved and no datagram sent for a stranger.
+    // No name is resolved and no datagram sent without a valid token.
     let mut former = preview(&newcomer).await?;
-    let members = timeout(STEP_TIMEOUT, client.members()).await.ok().and_then(Result::ok);
-    let members = members.ok_or_else(Outcome::no_leader)?;
+    let Ok(Ok(members)) = timeout(STEP_TIMEOUT, client.members()).await else {
+        return Err(Outcome::no_leader());
+    };
     let is_slow = |_| Outcome::Wait("the member is waiting for its name server".to_owned());
     let addresses = timeout(STEP_TIMEOUT, client.resolve(&newcomer.address)).await.map_err(is_slow)?;
-    if let (None, Ok(addresses)) = (&former, &addresses) {
+    if former.is_none()
+        && let Ok(addresses) = &addresses
+    {
         let alias = timeout(STEP_TIMEOUT, member_at(&newcomer.address, addresses, &members, client));
         newcomer.replaces = alias.await.map_err(is_slow)?.or(newcomer.replaces);
         former = preview(&newcomer).await?;
@@ -135,7 +138,10 @@ fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr
 
 /// The port of a joining node, which waits for the datagram.
 #[cfg(feature = "config-base")]
-pub(super) struct Listener(SocketAddr, std::io::Result<tokio::net::UdpSocket>);
+pub(super) struct Listener {
+    address: SocketAddr,
+    socket: std::io::Result<tokio::net::UdpSocket>,
+}
 
 #[cfg(feature = "config-base")]
 impl Listener {
@@ -145,7 +151,8 @@ impl Listener {
     pub(super) fn open(address: SocketAddr) -> Listener {
         let socket =
             bind(address, Type::DGRAM).and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-        Listener(address, socket.and_then(|socket| tokio::net::UdpSocket::from_std(socket.into())))
+        let socket = socket.and_then(|socket| tokio::net::UdpSocket::from_std(socket.into()));
+        Listener { address, socket }
     }
 
     /// Checks that the member's datagram to `address` has arrived.
@@ -157,22 +164,24 @@ impl Listener {
     ) -> Result<(), super::JoinError> {
         use super::{JoinError, JoinRefusal};
 
-        let socket = self.1.map_err(|error| match &inspection.former {
+        let socket = self.socket.map_err(|error| match &inspection.former {
             Some(former)
                 if error.kind() == std::io::ErrorKind::AddrInUse
                     && !inspection.silent.contains(&former.node) =>
             {
                 JoinRefusal::StillAnswers(former.node).into()
             }
-            Some(_) | None => JoinError::Listen(self.0, error),
+            Some(_) | None => JoinError::Listen(self.address, error),
         })?;
         let arrives = async {
             let mut datagram = [0; size_of::<Nonce>() + 1];
             while socket.recv(&mut datagram).await.is_ok_and(|length| datagram[..length] != *nonce) {}
         };
         let reason = match &inspection.probed {
-            Ok(_) if timeout(Listener::PATIENCE, arrives).await.is_ok() => return Ok(()),
             Ok(addresses) => {
+                if timeout(Listener::PATIENCE, arrives).await.is_ok() {
+                    return Ok(());
+                }
                 let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
                 format!("its UDP datagram to {} does not arrive", addresses.join(" and "))
             }

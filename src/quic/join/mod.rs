@@ -9,7 +9,7 @@
 //! ```
 //!
 //! No secret is sent. The signatures cover keying material of the TLS session, so a man in the middle cannot relay
-//! them. The leader does not see that session, so the token also signs the application itself.
+//! them. The leader does not see that session, so the token also signs the join request itself.
 
 pub(super) mod inspection;
 pub(super) mod newcomer;
@@ -38,7 +38,7 @@ struct JoinRequest {
 enum Outcome {
     Welcome(Box<Welcome>),
     Refused(JoinRefusal),
-    /// Ask again; this is missing.
+    /// The joining node should retry. Contains the reason.
     Wait(String),
 }
 

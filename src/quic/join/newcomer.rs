@@ -20,7 +20,7 @@ use crate::quic::connection::endpoint::Environment;
 use crate::quic::connection::endpoint::joining::{JoinEndpoint, NotConnected, has_proof};
 use crate::quic::tls::token::JoinToken;
 
-/// Pause between two attempts.
+/// Delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
 /// replaced member may have stopped only a moment ago.
@@ -145,7 +145,7 @@ impl JoinConfig {
         .await
     }
 
-    /// Signs the application with the token, for a leader that does not see this node's connection.
+    /// Signs the join request with the token, for a leader that does not see this node's connection.
     fn proof(&self, newcomer: &JoiningNode) -> Vec<u8> {
         self.token.key_pair().sign(&newcomer.statement()).as_ref().to_vec()
     }
@@ -161,7 +161,7 @@ impl JoinConfig {
         let until = since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
         loop {
             let error = match timeout_at(until, attempt()).await {
-                Ok(Ok(welcome)) => break Ok(welcome),
+                Ok(Ok(response)) => break Ok(response),
                 Ok(Err(error)) => error,
                 Err(_) => break Err(JoinError::TooLate(obstacle)),
             };
@@ -177,10 +177,12 @@ impl JoinConfig {
                 )
             );
             let has_lasted = since.elapsed() >= GRACE;
-            if !matches!(error, JoinError::TooLate(_)) && (has_lasted || !may_pass) {
+            let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_pass && !has_lasted);
+            if !is_retriable {
                 break Err(error);
             }
-            if has_lasted && !core::mem::replace(&mut is_reported, true) {
+            if has_lasted && !is_reported {
+                is_reported = true;
                 tracing::warn!("{obstacle}; still trying");
             }
             sleep(PAUSE).await;

@@ -82,14 +82,15 @@ async fn serve(
         };
         (codec::encode(&outcome), Some(outcome))
     };
-    if let Some(it) = &outcome {
-        metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1);
+    if let Some(outcome) = &outcome {
+        metrics::counter!("rivven_joins_total", "result" => result_of(outcome)).increment(1);
     }
     let from = canonical(connection.remote_address());
     match &outcome {
         Some(Outcome::Refused(refusal)) => audit.stranger(from, "join", Err(&refusal.to_string())),
         Some(Outcome::Welcome(welcome)) => {
-            let id = welcome.chain().next().and_then(|own| holder_of(&own.into()).ok()?.1.certificate);
+            let holder = welcome.chain().next().and_then(|leaf| holder_of(&leaf.into()).ok());
+            let id = holder.and_then(|(_, sender)| sender.certificate);
             let certificate = id.map(|id| format!(", with certificate {id}")).unwrap_or_default();
             audit.stranger(from, "join", Ok(&format!("admitted as node {}{certificate}", welcome.node)))
         }
@@ -105,16 +106,16 @@ async fn serve(
 }
 
 /// Checks that a joining node has both private keys.
-fn verify(
-    connection: &Connection,
-    JoinRequest { newcomer, signatures }: JoinRequest,
-) -> Result<JoiningNode, JoinRefusal> {
-    let is_proved = challenge(connection, &newcomer).is_some_and(|signed| {
-        let mut proofs = [newcomer.token, newcomer.key].into_iter().zip(signatures);
-        proofs
-            .all(|(key, signature)| UnparsedPublicKey::new(&ED25519, key).verify(&signed, &signature).is_ok())
-    });
-    if is_proved { Ok(newcomer) } else { Err(JoinRefusal::Forged) }
+fn verify(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
+    let JoinRequest { newcomer, signatures: [token_signature, key_signature] } = request;
+    let signed = challenge(connection, &newcomer).ok_or(JoinRefusal::Forged)?;
+    let is_valid =
+        |key, signature: &[u8]| UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature).is_ok();
+    if is_valid(newcomer.token, &token_signature) && is_valid(newcomer.key, &key_signature) {
+        Ok(newcomer)
+    } else {
+        Err(JoinRefusal::Forged)
+    }
 }
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.

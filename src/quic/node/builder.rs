@@ -40,9 +40,14 @@ impl NodeBuilder {
     /// Creates a builder with the default connection limits and no flight recorder.
     #[must_use]
     pub fn new(config: Config, bind: SocketAddr, data_dir: PathBuf, credentials: Credentials) -> NodeBuilder {
-        let limits = ConnectionLimits::default();
-        let recorder = None;
-        NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
+        NodeBuilder {
+            config,
+            bind,
+            data_dir,
+            credentials,
+            limits: ConnectionLimits::default(),
+            recorder: None,
+        }
     }
 
     /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
@@ -51,24 +56,16 @@ impl NodeBuilder {
     /// and the recorder's `bytes`. To keep a value of your own for one of them, set it afterwards.
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
-        let sizes = |builder: &NodeBuilder| {
-            let limits = builder.config.limits;
-            let replicas = builder.config.partitioning.as_ref().map(|given| given.replicas);
-            let caches = replicas.map(|replicas| (replicas.tail_bytes, replicas.unwritten_bytes_max));
-            (
-                limits.snapshot_bytes,
-                limits.retained_bytes,
-                limits.reads_bytes_max,
-                builder.limits.callers_bytes_max,
-                caches,
-            )
-        };
         let mut plain = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
         plain.config.limits = crate::node::Limits::default();
-        plain.config.partitioning = plain.config.partitioning.map(|_| crate::node::Partitioning::default());
+        if let Some(partitioning) = &mut plain.config.partitioning {
+            *partitioning = crate::node::Partitioning::default();
+        }
         let is_recorder_sized =
             |given: &recorder::Settings| given.bytes != recorder::Settings::in_folder(PathBuf::new()).bytes;
-        if sizes(&self) != sizes(&plain) || self.recorder.as_ref().is_some_and(is_recorder_sized) {
+        if CacheSizes::of(&self) != CacheSizes::of(&plain)
+            || self.recorder.as_ref().is_some_and(is_recorder_sized)
+        {
             tracing::warn!(
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );
@@ -138,6 +135,32 @@ impl NodeBuilder {
     {
         let parts = parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) });
         NodeSettings::from(self).start_on(parts, OwnerLink::default(), Box::new((state_machine, observer)))
+    }
+}
+
+/// The settings that a memory budget replaces, except that of the recorder.
+#[derive(PartialEq)]
+struct CacheSizes {
+    snapshot_bytes: u64,
+    retained_bytes: u64,
+    reads_bytes_max: usize,
+    callers_bytes_max: usize,
+    tail_bytes: Option<usize>,
+    unwritten_bytes_max: Option<usize>,
+}
+
+impl CacheSizes {
+    fn of(builder: &NodeBuilder) -> CacheSizes {
+        let limits = builder.config.limits;
+        let replicas = builder.config.partitioning.as_ref().map(|partitioning| partitioning.replicas);
+        CacheSizes {
+            snapshot_bytes: limits.snapshot_bytes,
+            retained_bytes: limits.retained_bytes,
+            reads_bytes_max: limits.reads_bytes_max,
+            callers_bytes_max: builder.limits.callers_bytes_max,
+            tail_bytes: replicas.map(|replicas| replicas.tail_bytes),
+            unwritten_bytes_max: replicas.map(|replicas| replicas.unwritten_bytes_max),
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::quic::{BoxFuture, RaftNodeError};
 
 pub(super) struct Ending {
     runtime: Handle,
-    /// `None` once someone waits.
+    /// `None` from the first call of [`wait`](Self::wait).
     parts: Mutex<Option<RunningParts>>,
     /// Result of the driver. It stays empty if a task was cancelled.
     result: Arc<OnceLock<Result<(), DriverError>>>,
@@ -81,7 +81,10 @@ impl Ending {
         if let Some(has_shut_down) = self.has_shut_down.get() {
             has_shut_down.raised().await;
         }
-        Ok(self.result.get().cloned().ok_or(RaftNodeError::Cancelled)??)
+        match self.result.get() {
+            Some(result) => result.clone().map_err(RaftNodeError::Driver),
+            None => Err(RaftNodeError::Cancelled),
+        }
     }
 
     fn run(&self, work: impl Future<Output = ()> + Send + 'static, is_done: &Signal<bool>) {

@@ -34,7 +34,8 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     if config.clone().checked().is_ok_and(|checked| checked != *config) {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }
-    let (Some(given), default) = (&config.partitioning, Partitioning::default()) else { return warnings };
+    let Some(given) = &config.partitioning else { return warnings };
+    let default = Partitioning::default();
     if !has_gossip && given.settings.fence_delay != default.settings.fence_delay {
         warnings.push(
             "without gossip, a crashed node is fenced only after the maximum silence, whatever the fence delay"
@@ -83,13 +84,18 @@ impl Comparison {
         let id = node.status().node;
         let mut found = Vec::new();
         let ring = node.cluster_state().virtual_nodes();
-        if let Some(given) = self.virtual_nodes.filter(|given| *given != ring.unwrap_or(VIRTUAL_NODES)) {
+        if let Some(given) = self.virtual_nodes
+            && given != ring.unwrap_or(VIRTUAL_NODES)
+        {
             let kept = ring
                 .map_or("the size in each client's `PartitionSettings`".to_owned(), |ring| ring.to_string());
             found.push(format!("`partitioning.virtual_nodes: {given}` applies only to a new cluster; this one keeps {kept}, so that no key moves"));
         }
         let stored = node.metadata().node(id).map(|record| record.weight);
-        if let Some((given, stored)) = self.weight.zip(stored).filter(|(given, stored)| given != stored) {
+        if let Some(given) = self.weight
+            && let Some(stored) = stored
+            && given != stored
+        {
             found.push(format!(
                 "the weight is {given}, but this node keeps the {stored} that the cluster has recorded"
             ));
@@ -116,7 +122,8 @@ impl<S: StateMachine> Observer<S> for Comparison {
         if self.is_done || node.standing().is_none_or(|standing| standing.leader.is_none()) {
             return;
         }
-        self.is_done = *self.since.get_or_insert(now) + SETTLED_AFTER <= now;
+        let since = *self.since.get_or_insert(now);
+        self.is_done = since + SETTLED_AFTER <= now;
         if self.is_done {
             for warning in self.differences(node) {
                 tracing::warn!("{warning}");

@@ -162,13 +162,14 @@ impl NodeSettings {
         let span = self.span();
         let inside = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
-        let seams = self.listen(*bind)?;
-        let salt = seams.entropy.stream("segment salt", 0).draw();
+        let environment = self.listen(*bind)?;
+        let salt = environment.entropy.stream("segment salt", 0).draw();
         let (storage, durable) = open_folder(&folder, &owner, salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
-        let gossip_bind =
-            config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
-        let gossip = gossip_bind.map(|bind| self.listen(bind)).transpose()?;
+        let gossip = match &config.gossip {
+            Some(gossip) => Some(self.listen(SocketAddr::new(bind.ip(), gossip.address.port()))?),
+            None => None,
+        };
         folder.begin_service()?;
         if let Some(stored) = embedded.state_machine().stored() {
             stored.default_to(data_dir);
@@ -177,7 +178,7 @@ impl NodeSettings {
         tether.disk_usage = Some(disk_usage.map_err(|error| system("cannot start a thread", error))?);
         drop(inside);
         let clock = TokioClock::start();
-        let parts = Parts { seams, gossip, storage, durable, clock };
+        let parts = Parts { seams: environment, gossip, storage, durable, clock };
         self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), tether, embedded)
     }
 
@@ -208,16 +209,16 @@ impl NodeSettings {
         for warning in super::ignored::warnings(&self.config, self.config.gossip.is_some()) {
             tracing::warn!("{warning}");
         }
-        let Parts { seams, gossip, storage, durable, clock } = parts;
+        let Parts { seams: environment, gossip, storage, durable, clock } = parts;
         let (mut handle, receiver) = inbox();
         let inputs = handle.separate_inputs();
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
-        let seed = seams.entropy.child("node", 0);
+        let seed = environment.entropy.child("node", 0);
         let with_observers = embedded.start(&self, seed, durable, clock.now())?;
         let NodeSettings { config, credentials, connections, recorder, .. } = self;
         let (recorder, trigger) = recorder
             .map(|settings| {
-                let key = Key::draw(&mut seams.entropy.stream("flight key", 0));
+                let key = Key::draw(&mut environment.entropy.stream("flight key", 0));
                 Recorder::new(settings, handle.clone(), key)
             })
             .unzip();
@@ -227,10 +228,11 @@ impl NodeSettings {
             recorder: trigger.clone(),
             newcomers: tether.newcomers.take(),
         };
-        let mut transport = QuicTransport::start_with(&seams, &credentials, config.peers, &handle, settings)?;
+        let mut transport =
+            QuicTransport::start_with(&environment, &credentials, config.peers, &handle, settings)?;
         if config.gossip.is_some() {
-            let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
-            transport = transport.with_gossip(&seams, &credentials)?;
+            let gossip = gossip.ok_or(LaunchError::NoGossipSocket)?;
+            transport = transport.with_gossip(&gossip, &credentials)?;
         }
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
@@ -242,7 +244,7 @@ impl NodeSettings {
         let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
         driver.describe_host(describe_host(&renewal, &handle, tether.disk_usage.take()));
-        tracing::info!(address = %config.address, listening = seams.socket.local_addr().ok().map(tracing::field::display), "the node has started");
+        tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run = async move { driver.run_until(tether.ends()).await };
         let task = spawn(Box::pin(run.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })

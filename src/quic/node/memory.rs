@@ -53,7 +53,8 @@ impl MemoryBudget {
     /// Returns a budget of this many bytes, rounded down to whole MiB, or `None` if that is less than [`MIN`](Self::MIN).
     #[must_use]
     pub fn new(bytes: usize) -> Option<MemoryBudget> {
-        Some(MemoryBudget(bytes / MIB * MIB)).filter(|budget| *budget >= MemoryBudget::MIN)
+        let budget = MemoryBudget(bytes / MIB * MIB);
+        (budget >= MemoryBudget::MIN).then_some(budget)
     }
 
     /// Returns the budget in bytes.

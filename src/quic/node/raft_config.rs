@@ -150,9 +150,14 @@ impl RaftConfig {
         let wildcard =
             config.address.as_str().parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified());
         let own = if self.addresses.contains_key(&self.node_id) { wildcard } else { bind };
-        let bind = bind.map_or_else(|| resolve(&config.address), Ok)?;
-        if let Some(port) = own.map(|own| own.port()).filter(|port| *port != 0) {
-            derive_address(&mut config, SocketAddr::new(bind.ip(), port))?;
+        let bind = match bind {
+            Some(bind) => bind,
+            None => resolve(&config.address)?,
+        };
+        if let Some(own) = own
+            && own.port() != 0
+        {
+            derive_address(&mut config, SocketAddr::new(bind.ip(), own.port()))?;
         }
         let mut builder =
             NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
@@ -176,7 +181,7 @@ impl RaftConfig {
             ));
         }
         let certified = credentials.identity().cluster.as_str();
-        if ![certified, DEVELOPMENT].contains(&self.cluster.as_str()) {
+        if self.cluster != certified && self.cluster != DEVELOPMENT {
             warnings
                 .push(format!("`cluster` is {:?}, but the certificate makes it {certified:?}", self.cluster));
         }
@@ -187,7 +192,9 @@ impl RaftConfig {
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
 fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), RaftNodeError> {
     let is_wildcard = listening.ip().is_unspecified();
-    match if is_wildcard { own_address::derive(listening, &config.peers, &[]) } else { Ok(listening) } {
+    let derived =
+        if is_wildcard { own_address::derive(listening, &config.peers, &[]) } else { Ok(listening) };
+    match derived {
         Ok(address) => {
             tracing::info!(
                 "node {} advertises {address}; set its entry in `addresses` to use another",

@@ -46,7 +46,8 @@ impl<S: StateMachine> Observer<S> for Tracker {
     }
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        if !core::mem::take(&mut self.have_links_changed) && self.membership.as_ref() == node.membership() {
+        let have_links_changed = core::mem::take(&mut self.have_links_changed);
+        if !have_links_changed && self.membership.as_ref() == node.membership() {
             return;
         }
         self.membership = node.membership().cloned();
@@ -54,7 +55,11 @@ impl<S: StateMachine> Observer<S> for Tracker {
         let members = self.membership.iter().flat_map(Membership::members);
         let (reachable, unreachable) = members.partition(|member| connected.contains(member));
         let current = Reachability { reachable, unreachable };
-        self.sender.send_if_modified(|before| core::mem::replace(before, current) != *before);
+        self.sender.send_if_modified(|published| {
+            let is_modified = *published != current;
+            *published = current;
+            is_modified
+        });
     }
 
     fn stopped(&mut self) {

@@ -171,7 +171,8 @@ impl Admission {
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
     /// minute.
     pub(in crate::quic) fn record_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) {
-        if let Some(since) = self.log_rejection(from, reason, why).filter(|_| reason.is_of_certificates()) {
+        let Some(since) = self.log_rejection(from, reason, why) else { return };
+        if reason.is_of_certificates() {
             audit::write(None, Some(from), "connect", Err(&why.to_string()), since);
         }
     }

@@ -20,21 +20,33 @@ const BYTES_PER_MILLISECOND: u128 = 40_000;
 #[derive(Clone)]
 pub(super) struct ConnectionWindows {
     connection: Connection,
-    /// The size of each window, and the reservation of what exceeds the default.
-    window: Arc<Mutex<(u32, Reservation)>>,
+    window: Arc<Mutex<Window>>,
+}
+
+struct Window {
+    /// Size in each direction.
+    bytes: u32,
+    /// Covers the bytes that exceed the default.
+    reservation: Reservation,
 }
 
 impl ConnectionWindows {
     pub(super) fn new(connection: Connection, reservation: Reservation) -> ConnectionWindows {
-        ConnectionWindows { connection, window: Arc::new(Mutex::new((CALLER_WINDOW_BYTES, reservation))) }
+        ConnectionWindows {
+            connection,
+            window: Arc::new(Mutex::new(Window { bytes: CALLER_WINDOW_BYTES, reservation })),
+        }
     }
 
     /// Widens the windows if the round trip needs that, and the quota has room.
     pub(super) fn adapt(&self) {
         let wanted = saturating_u32(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND);
         let wanted = wanted.min(STREAM_WINDOW_BYTES);
-        let (bytes, reservation) = &mut *lock(&self.window);
-        if wanted > *bytes && reservation.try_grow(to_usize(wanted - *bytes)) {
+        let Window { bytes, reservation } = &mut *lock(&self.window);
+        if wanted <= *bytes {
+            return;
+        }
+        if reservation.try_grow(to_usize(wanted - *bytes)) {
             *bytes = wanted;
             self.connection.set_send_window(wanted.into());
             self.connection.set_receive_window(VarInt::from_u32(wanted));

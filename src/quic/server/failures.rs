@@ -30,7 +30,9 @@ impl Failures {
     pub(in crate::quic) fn add(&mut self, from: IpAddr, now: Instant) {
         if self.forgiven_at.len() >= ADDRESSES_MAX && !self.forgiven_at.contains_key(&from) {
             let soonest = self.forgiven_at.iter().min_by_key(|(_, at)| **at).map(|(address, _)| *address);
-            soonest.and_then(|address| self.forgiven_at.remove(&address));
+            if let Some(address) = soonest {
+                self.forgiven_at.remove(&address);
+            }
         }
         let at = self.forgiven_at.entry(from).or_insert(now);
         *at = (*at).max(now) + FORGIVEN_AFTER;

@@ -60,7 +60,7 @@ impl ShutdownSignal {
         self.say_within(TIMEOUT).await;
     }
 
-    /// Like [`say`](Self::say), but reads no further request, and has another time limit.
+    /// Like [`end_streams`](Self::end_streams), but reads no further request, and has another time limit.
     pub(super) async fn say_within(&self, limit: Duration) {
         self.signal.close();
         let _ = timeout(limit, self.streams.acquire_many(STREAMS.into())).await;

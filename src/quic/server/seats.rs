@@ -23,7 +23,7 @@ struct Taken {
     uncounted: usize,
 }
 
-/// The place of one connection, until it is dropped.
+/// Counts one connection until it is dropped.
 pub(super) struct Seat<'a> {
     seats: &'a Seats,
     socket: SocketAddr,
@@ -43,7 +43,12 @@ impl Seats {
         if reservation.try_grow(1) {
             taken.by_socket.entry(socket).or_default().insert(0, Some(reservation));
         } else {
-            taken.by_socket.get_mut(&socket).filter(|own| matches!(own.last(), Some(Some(_))))?.push(None);
+            let own = taken.by_socket.get_mut(&socket)?;
+            let are_all_counted = own.last().is_some_and(Option::is_some);
+            if !are_all_counted {
+                return None;
+            }
+            own.push(None);
             taken.uncounted += 1;
         }
         Some(Seat { seats: self, socket })
@@ -59,7 +64,9 @@ impl Drop for Seat<'_> {
     fn drop(&mut self) {
         let Taken { by_socket, uncounted } = &mut *lock(&self.seats.taken);
         let Some(own) = by_socket.get_mut(&self.socket) else { return };
-        if matches!(own.pop(), Some(None)) {
+        if let Some(reservation) = own.pop()
+            && reservation.is_none()
+        {
             *uncounted -= 1;
         }
         if own.is_empty() {

@@ -88,7 +88,8 @@ const LATEST_EXPIRY: Duration = Duration::from_secs(1 << 37);
 const COMMON_NAME: &str = "rivven-cluster authority ";
 
 /// File names of the certificate and the key that [`Authority::write`] and [`Authority::read`] use.
-const AUTHORITY_FILES: (&str, &str) = ("ca.pem", "ca.key");
+const CERTIFICATE_FILE: &str = "ca.pem";
+const KEY_FILE: &str = "ca.key";
 
 impl Authority {
     /// Creates a CA with a new Ed25519 key. `name` becomes part of its common name.
@@ -132,8 +133,8 @@ impl Authority {
     ///
     /// Fails if a file is missing or invalid, or if the key does not match the certificate.
     pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
-        let path = dir.join(AUTHORITY_FILES.0);
-        let key_path = dir.join(AUTHORITY_FILES.1);
+        let path = dir.join(CERTIFICATE_FILE);
+        let key_path = dir.join(KEY_FILE);
         let certificates = read_certificates(&path)?;
         let key = read_keys(&key_path)?.swap_remove(0);
         let issuer = Issuer::new(key, certificates).map_err(|error| {
@@ -168,7 +169,7 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Unwritable`] if the permissions cannot be changed.
     pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
-        let path = dir.join(AUTHORITY_FILES.1);
+        let path = dir.join(KEY_FILE);
         let protected = fs::File::open(&path).and_then(|file| keep_secret(&file));
         protected.map_err(|error| unwritable(&path, &error))
     }
@@ -176,7 +177,7 @@ impl Authority {
     /// Returns whether `dir` contains both `ca.pem` and `ca.key`.
     #[must_use]
     pub fn exists(dir: &Path) -> bool {
-        dir.join(AUTHORITY_FILES.0).exists() && dir.join(AUTHORITY_FILES.1).exists()
+        dir.join(CERTIFICATE_FILE).exists() && dir.join(KEY_FILE).exists()
     }
 
     /// Writes `ca.pem` and `ca.key` to `dir`, as [`Credentials::write`] does.
@@ -185,12 +186,7 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
-        write_pair(
-            &dir.join(AUTHORITY_FILES.0),
-            &self.certificate_pem,
-            &dir.join(AUTHORITY_FILES.1),
-            &self.issuer.key,
-        )
+        write_pair(&dir.join(CERTIFICATE_FILE), &self.certificate_pem, &dir.join(KEY_FILE), &self.issuer.key)
     }
 
     /// Generates a private key, and issues a certificate for it with this identity.
@@ -283,8 +279,10 @@ impl Authority {
         if self.issuer.chain.iter().any(|it| is_pinned(&it)) {
             return Some(top);
         }
+        if self.has_root() {
+            return None;
+        }
         match signer.authorities.iter().find(is_pinned) {
-            _ if self.has_root() => None,
             Some(root) => names_as_issuer(top, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
             None => (signer.authorities == self.issuer.chain).then_some(top),

@@ -84,7 +84,7 @@ impl Credentials {
     /// Fails if a file is missing or invalid, or if the certificate contains no [`Identity`]. The error names the file.
     pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
         let mut authorities = read_certificates(authority)?;
-        let (mut chain, identity, sender) = read_chain(certificate, key)?;
+        let HolderChain { mut chain, identity, sender } = read_chain(certificate, key)?;
         if authority == certificate {
             let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
             chain.extend(intermediates.iter().cloned());
@@ -122,8 +122,13 @@ impl Credentials {
         key: PrivateKeyDer<'static>,
         identity: Identity,
     ) -> Credentials {
-        let sender =
-            chain.first().and_then(|own| holder_of(own).ok()).map_or(identity.caller.into(), |(_, it)| it);
+        let sender = if let Some(leaf) = chain.first()
+            && let Ok((_, sender)) = holder_of(leaf)
+        {
+            sender
+        } else {
+            identity.caller.into()
+        };
         Credentials { authorities, chain, key, identity, sender }
     }
 
@@ -140,8 +145,11 @@ impl Credentials {
     /// Returns `None` if a certificate cannot be parsed.
     #[must_use]
     pub fn expires(&self) -> Option<u64> {
-        let authority = self.authorities.iter().filter_map(expiry).max();
-        self.chain.iter().map(expiry).chain([authority]).min().flatten()
+        let mut earliest = self.authorities.iter().filter_map(expiry).max()?;
+        for certificate in &self.chain {
+            earliest = earliest.min(expiry(certificate)?);
+        }
+        Some(earliest)
     }
 
     /// Returns the identity that the certificate contains.
@@ -160,8 +168,9 @@ impl Credentials {
     pub(in crate::quic) fn trim_chain(&mut self) {
         // Like the verifier, this ignores the IDs of keys.
         let is_below = |certificate: &[u8], other: &[u8]| {
-            let both = parse(certificate).zip(parse(other));
-            both.is_some_and(|(certificate, other)| certificate.issuer().as_raw() == other.subject().as_raw())
+            let Some(certificate) = parse(certificate) else { return false };
+            let Some(other) = parse(other) else { return false };
+            certificate.issuer().as_raw() == other.subject().as_raw()
         };
         let mut trusted = self.authorities.clone();
         let mut unneeded = self.chain[1..].to_vec();
@@ -244,10 +253,13 @@ impl CertificateId {
     ///
     /// Fails if the file cannot be read, or has no such certificate, or several with different keys.
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
-        let (_, _, Sender { principal, certificate }) = read_chain(path, path)?;
+        let Sender { principal, certificate } = read_chain(path, path)?.sender;
         let holders = read_certificates(path)?.into_iter().filter(|it| !is_authority(it));
-        let ids: BTreeSet<_> =
-            holders.filter_map(|it| Some(holder_of(&it).ok()?.1.certificate?.to_string())).collect();
+        let ids: BTreeSet<_> = holders
+            .filter_map(|leaf| holder_of(&leaf).ok())
+            .filter_map(|(_, sender)| sender.certificate)
+            .map(|id| id.to_string())
+            .collect();
         if ids.len() > 1 {
             let ids = Vec::from_iter(ids).join(", ");
             return Err(unreadable(path, format!("it has several certificates; name each by its ID: {ids}")));
@@ -256,11 +268,15 @@ impl CertificateId {
     }
 }
 
+/// A certificate chain, and the holder that its first certificate names.
+struct HolderChain {
+    chain: Vec<CertificateDer<'static>>,
+    identity: Identity,
+    sender: Sender,
+}
+
 /// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
-fn read_chain(
-    path: &Path,
-    keys: &Path,
-) -> Result<(Vec<CertificateDer<'static>>, Identity, Sender), CredentialsError> {
+fn read_chain(path: &Path, keys: &Path) -> Result<HolderChain, CredentialsError> {
     let mut chain = read_certificates(path)?;
     let own = chain.iter().position(|found| Identity::of(found).is_ok()).unwrap_or(0);
     chain[..=own].rotate_right(1);
@@ -280,7 +296,7 @@ fn read_chain(
     }
     let (identity, sender) =
         holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
-    Ok((chain, identity, sender))
+    Ok(HolderChain { chain, identity, sender })
 }
 
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
@@ -294,7 +310,8 @@ pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool 
 
 /// Returns whether a certificate has the name of another as its issuer, and also the ID of its key if both have one.
 pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
-    let Some((certificate, other)) = parse(certificate).zip(parse(other)) else { return false };
+    let Some(certificate) = parse(certificate) else { return false };
+    let Some(other) = parse(other) else { return false };
     let wanted = certificate.iter_extensions().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
         id.key_identifier.as_ref()

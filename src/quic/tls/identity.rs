@@ -82,8 +82,11 @@ impl Identity {
 
 /// Returns the DNS names for the certificate of a principal.
 pub(super) fn names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String> {
-    let server = matches!(holder.role(), Caller::Node(_)).then(|| server_name(cluster));
-    [format!("{holder}.{cluster}.{SUFFIX}")].into_iter().chain(server).collect()
+    let mut names = vec![format!("{holder}.{cluster}.{SUFFIX}")];
+    if matches!(holder.role(), Caller::Node(_)) {
+        names.push(server_name(cluster));
+    }
+    names
 }
 
 /// Reads the role, the cluster, the name and the ID from a certificate. The caller must verify the chain.
@@ -133,8 +136,8 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
 fn parse(name: &str) -> Option<(Principal, Identity)> {
     let (holder, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
     // DNS ignores case, and a name must not escape its restrictions by it.
-    let holder: Principal =
-        if holder.contains('.') { holder.to_ascii_lowercase().parse() } else { holder.parse() }.ok()?;
+    let parsed = if holder.contains('.') { holder.to_ascii_lowercase().parse() } else { holder.parse() };
+    let holder: Principal = parsed.ok()?;
     Some((holder, Identity { caller: holder.role(), cluster: cluster.parse().ok()? }))
 }
 

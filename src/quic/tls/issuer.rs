@@ -30,6 +30,9 @@ static FURTHER_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
 ];
 /// Position of the issuer's name in a certificate, after the version, the serial number and the algorithm (RFC 5280 §4.1).
 const ISSUER_FIELD: usize = 3;
+/// Positions of the signed fields (`tbsCertificate`) and of the signature in a certificate.
+const TBS_PART: usize = 0;
+const SIGNATURE_PART: usize = 2;
 
 /// The key of a CA, and its certificates.
 pub(super) struct Issuer {
@@ -63,7 +66,8 @@ impl Issuer {
         others.sort_by_key(expiry);
         let mut next = others.iter().rposition(|certificate| is_for_key(certificate, &key));
         let mut chain = Vec::new();
-        while let Some(certificate) = next.map(|position| others.remove(position)) {
+        while let Some(position) = next {
+            let certificate = others.remove(position);
             next = others
                 .iter()
                 .rposition(|other| !is_self_signed(&certificate) && names_as_issuer(&certificate, other));
@@ -111,16 +115,20 @@ impl Issuer {
         let draft =
             params.signed_by(key, &rcgen::Issuer::new(CertificateParams::default(), Unsigned(algorithm)))?;
         let mut parts = split(draft.der())?;
-        let mut fields = split(&parts[0])?;
+        let mut fields = split(&parts[TBS_PART])?;
         fields[ISSUER_FIELD] = own.subject().as_raw().to_vec();
-        parts[0] = join(&fields);
+        parts[TBS_PART] = join(&fields);
         let signature =
-            signer.sign(&parts[0]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
-        parts[2] = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
+            signer.sign(&parts[TBS_PART]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
+        parts[SIGNATURE_PART] =
+            yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
         let intermediates = self.chain.iter().filter(|it| !is_self_signed(it)).cloned();
         let chain: Vec<_> = [join(&parts).into()].into_iter().chain(intermediates).collect();
-        let serves = params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth);
-        for usage in [KeyUsage::client_auth()].into_iter().chain(serves.then(KeyUsage::server_auth)) {
+        let mut usages = vec![KeyUsage::client_auth()];
+        if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
+            usages.push(KeyUsage::server_auth());
+        }
+        for usage in usages {
             verify(&chain, root, usage).map_err(|error| {
                 // The details are raw bytes.
                 let error: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();

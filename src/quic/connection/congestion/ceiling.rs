@@ -16,8 +16,9 @@ const EXTRA_BYTES: u64 = 16 * 1024;
 
 #[derive(Clone, Copy)]
 pub(super) struct Ceiling {
-    /// Start of the current period, and the bytes that were acknowledged in it.
-    period: (Instant, u64),
+    period_start: Instant,
+    /// Bytes that were acknowledged in the current period.
+    period_bytes: u64,
     /// Bytes that were acknowledged per period before that.
     previous: u64,
     /// Whether the path has a queue of more than half the maximum.
@@ -26,22 +27,22 @@ pub(super) struct Ceiling {
 
 impl Ceiling {
     pub(super) fn new(now: Instant) -> Ceiling {
-        Ceiling { period: (now, 0), previous: 0, is_queued: false }
+        Ceiling { period_start: now, period_bytes: 0, previous: 0, is_queued: false }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        if self.is_queued { self.period.1.max(self.previous) + EXTRA_BYTES } else { u64::MAX }
+        if self.is_queued { self.period_bytes.max(self.previous) + EXTRA_BYTES } else { u64::MAX }
     }
 
     /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
     pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
-        let (began, acknowledged) = self.period;
         let length = shortest + QUEUE_MAX;
-        if now >= began + length {
-            self.previous = scale(acknowledged, length, now - began);
-            self.period = (now, 0);
+        if now >= self.period_start + length {
+            self.previous = scale(self.period_bytes, length, now - self.period_start);
+            self.period_start = now;
+            self.period_bytes = 0;
         }
-        self.period.1 += bytes;
+        self.period_bytes += bytes;
         self.is_queued = smoothed > shortest + QUEUE_MAX / 2;
     }
 }

@@ -19,8 +19,10 @@ pub(super) struct Floor {
     /// The delivered bytes when the path last showed a queue. More without a queue means that another flow has ended, and the
     /// floor then doubles.
     queued_at: Option<u64>,
-    /// Start of the current round trip, and the bytes that were acknowledged in it.
-    round: (Instant, u64),
+    /// Start of the current round trip.
+    round_start: Instant,
+    /// Bytes that were acknowledged in it.
+    round_bytes: u64,
     /// Whether the sender had too little data in it, so that the path may deliver more.
     is_app_limited: bool,
     lost_at: Option<Instant>,
@@ -32,7 +34,8 @@ impl Floor {
             delivered: 0,
             margin: 0,
             queued_at: None,
-            round: (now, 0),
+            round_start: now,
+            round_bytes: 0,
             is_app_limited: false,
             lost_at: None,
         }
@@ -51,11 +54,10 @@ impl Floor {
         shortest: Duration,
         smoothed: Duration,
     ) {
-        let (began, acknowledged) = self.round;
-        if now > began + shortest {
+        if now > self.round_start + shortest {
             if self.lost_at.is_none_or(|at| at + smoothed * CALM_ROUND_TRIPS < now) {
                 let least = if self.is_app_limited { self.delivered } else { 0 };
-                self.delivered = scale(acknowledged, shortest, now - began).max(least);
+                self.delivered = scale(self.round_bytes, shortest, now - self.round_start).max(least);
                 let queue = QUEUE_MAX.min(shortest / 4);
                 if smoothed > shortest + queue / 2 {
                     self.queued_at = Some(self.delivered);
@@ -64,10 +66,11 @@ impl Floor {
                 let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
                 self.margin = if is_freed { self.delivered } else { scale(self.delivered, queue, shortest) };
             }
-            self.round = (now, 0);
+            self.round_start = now;
+            self.round_bytes = 0;
             self.is_app_limited = false;
         }
-        self.round.1 += bytes;
+        self.round_bytes += bytes;
         self.is_app_limited |= is_app_limited;
     }
 

@@ -39,8 +39,15 @@ struct Corrected {
     shortest: ShortestRoundTrip,
     /// Time of the first acknowledgement.
     answered: Option<Instant>,
-    /// Time of the last reduction, and the window before it less the bytes that were lost of it.
-    recovery: Option<(Instant, u64)>,
+    recovery: Option<Recovery>,
+}
+
+/// The last reduction of the window.
+#[derive(Clone, Copy)]
+struct Recovery {
+    started_at: Instant,
+    /// The window before the reduction, less the bytes that were lost of it.
+    surviving_bytes: u64,
 }
 
 impl ControllerFactory for Congestion {
@@ -64,7 +71,8 @@ impl Controller for Corrected {
         let shortest = self.shortest.acknowledge(now, sent, app_limited, rtt.min());
         self.ceiling.acknowledge(now, bytes, shortest, rtt.get());
         // A window that is not used must not grow.
-        self.cubic.on_ack(now, sent, bytes, app_limited || self.ceiling.bytes() < self.cubic.window(), rtt);
+        let is_unused = app_limited || self.ceiling.bytes() < self.cubic.window();
+        self.cubic.on_ack(now, sent, bytes, is_unused, rtt);
         self.floor.acknowledge(now, bytes, app_limited, shortest, rtt.get());
     }
 
@@ -72,18 +80,21 @@ impl Controller for Corrected {
         if self.answered.is_none_or(|answered| sent < answered) {
             return;
         }
-        let earlier = self.recovery.filter(|(began, _)| sent <= *began);
+        let ongoing = self.recovery.filter(|recovery| sent <= recovery.started_at);
         if is_persistent {
             self.floor = Floor::new(now);
-        } else if earlier.is_none() {
+        } else if ongoing.is_none() {
             self.floor.reduce(now);
         }
-        let (began, arrived) = earlier.unwrap_or((now, self.cubic.window()));
-        let arrived = arrived.saturating_sub(lost_bytes);
-        self.recovery = Some((began, arrived));
+        let mut recovery =
+            ongoing.unwrap_or(Recovery { started_at: now, surviving_bytes: self.cubic.window() });
+        recovery.surviving_bytes = recovery.surviving_bytes.saturating_sub(lost_bytes);
+        self.recovery = Some(recovery);
         self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         // CUBIC reacts only to a packet that was sent after its last reduction.
-        if self.cubic.window() <= INITIAL_WINDOW_BYTES && arrived < self.cubic.window() * 7 / 10 {
+        if self.cubic.window() <= INITIAL_WINDOW_BYTES
+            && recovery.surviving_bytes < self.cubic.window() * 7 / 10
+        {
             self.cubic.on_congestion_event(now, now + Duration::from_nanos(1), false, 0);
         }
     }

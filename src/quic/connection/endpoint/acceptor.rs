@@ -1,6 +1,6 @@
 //! The configuration with which a node accepts one connection.
 //!
-//! TLS does not say whose certificate it has rejected. So each handshake gets a verifier of its own, which notes the holder
+//! TLS does not say whose certificate it has rejected. So each handshake gets a verifier of its own, which records the holder
 //! of an expired one for the audit log.
 
 use core::time::Duration;

@@ -17,8 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, EndpointRole, Environment, TlsSettings, check_chain, endpoint_config, in_tls, secrets,
-    transport_config, with_tokens,
+    Endpoint, EndpointRole, Environment, TlsSettings, TlsSource, check_chain, endpoint_config, in_tls,
+    secrets, transport_config, with_tokens,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -31,8 +31,9 @@ use crate::quic::tls::token::{JoinToken, authority_hash};
 const PROTOCOL: &[u8] = b"rivven-join/1";
 /// The protocol of the inspection before a join. Members of earlier releases select the other one.
 const INSPECTION: &[u8] = b"rivven-inspection/1";
-/// The protocol in which a proof for the leader follows the application.
+/// The protocol in which a proof for the leader follows the join request.
 const WITH_PROOF: &[u8] = b"rivven-join/2";
+/// Prefix of the first connection ID of a joining node.
 const MARK: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
 pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
@@ -46,7 +47,7 @@ pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
     uses(connection, INSPECTION)
 }
 
-/// Checks whether both sides have agreed that the application has a proof for the leader.
+/// Checks whether both sides have agreed that the join request has a proof for the leader.
 pub(in crate::quic) fn has_proof(connection: &quinn::Connection) -> bool {
     uses(connection, WITH_PROOF)
 }
@@ -57,12 +58,12 @@ fn uses(connection: &quinn::Connection, protocol: &[u8]) -> bool {
 }
 
 impl Endpoint {
-    fn source(&self) -> (TlsSettings, Credentials) {
+    fn source(&self) -> TlsSource {
         lock(&self.source).clone()
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
-        self.source().1
+        self.source().credentials
     }
 
     /// Fills `bytes` from the random source of TLS.
@@ -70,26 +71,29 @@ impl Endpoint {
         &self,
         bytes: &mut [u8],
     ) -> Result<(), rustls::crypto::GetRandomFailed> {
-        self.source().0.crypto.secure_random.fill(bytes)
+        self.source().settings.crypto.secure_random.fill(bytes)
     }
 
     /// Returns the hash of the authority above the certificate of this endpoint.
     ///
     /// A root comes first, so that a token outlives an intermediate CA.
     pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
-        let (TlsSettings { crypto, wall, .. }, mut credentials) = self.source();
+        let TlsSource { settings, mut credentials } = self.source();
         credentials.authorities.sort_by_key(|authority| !is_self_signed(authority));
-        let own = core::mem::take(&mut credentials.authorities).into_iter().find(|authority| {
+        for authority in core::mem::take(&mut credentials.authorities) {
             credentials.authorities = vec![authority.clone()];
-            check_chain(&crypto, &*wall, &credentials).is_ok()
-        });
-        authority_hash(&own?)
+            if check_chain(&settings.crypto, &*settings.wall, &credentials).is_ok() {
+                return authority_hash(&authority);
+            }
+        }
+        None
     }
 
     /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
     pub(in crate::quic) fn config_for_newcomer(&self) -> Option<Arc<quinn::ServerConfig>> {
-        let (TlsSettings { crypto, wall, entropy, .. }, Credentials { chain, authorities, key, .. }) =
-            self.source();
+        let TlsSource { settings, credentials } = self.source();
+        let TlsSettings { crypto, wall, entropy, .. } = settings;
+        let Credentials { chain, authorities, key, .. } = credentials;
         let tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
@@ -123,7 +127,7 @@ pub(in crate::quic) enum NotConnected {
 
 impl JoinEndpoint {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
-        let config = endpoint_config(&secrets(environment.entropy).0, environment.entropy);
+        let config = endpoint_config(&secrets(environment.entropy).rng_seed, environment.entropy);
         let socket = Arc::clone(&environment.socket);
         let runtime = Arc::clone(&environment.runtime);
         Ok(JoinEndpoint {
@@ -147,8 +151,9 @@ impl JoinEndpoint {
         let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| failed(&error))?;
         let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
         let connected = connecting.map_err(|error| failed(&error))?.await;
-        connected.map_err(|error| {
-            verifier.rejection.get().cloned().map_or_else(|| failed(&error), NotConnected::Untrusted)
+        connected.map_err(|error| match verifier.rejection.get() {
+            Some(rejection) => NotConnected::Untrusted(rejection.clone()),
+            None => failed(&error),
         })
     }
 
@@ -158,13 +163,10 @@ impl JoinEndpoint {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.map_err(in_tls)?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        tls.alpn_protocols = self
-            .inspects
-            .then_some(INSPECTION)
-            .into_iter()
-            .chain([WITH_PROOF, PROTOCOL])
-            .map(Vec::from)
-            .collect();
+        tls.alpn_protocols = vec![WITH_PROOF.to_vec(), PROTOCOL.to_vec()];
+        if self.inspects {
+            tls.alpn_protocols.insert(0, INSPECTION.to_vec());
+        }
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let id = ConnectionId::new(

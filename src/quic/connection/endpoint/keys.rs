@@ -13,15 +13,24 @@ use rustls::time_provider::TimeProvider;
 
 use crate::base::rng::Seed;
 
-/// Derives the seed of quinn's random values, and the key of address validation tokens.
-pub(super) fn secrets(entropy: Seed) -> ([u8; 32], TokenKey) {
-    let mut secrets = entropy.stream("quic endpoint", 0);
+/// The secrets of an endpoint that are derived from its entropy.
+pub(super) struct Secrets {
+    /// Seed of quinn's random values.
+    pub(super) rng_seed: [u8; 32],
+    /// Key of address validation tokens.
+    token_key: TokenKey,
+}
+
+pub(super) fn secrets(entropy: Seed) -> Secrets {
+    let mut rng = entropy.stream("quic endpoint", 0);
     let mut key = || {
         let mut bytes = [0; 32];
-        secrets.fill(&mut bytes);
+        rng.fill(&mut bytes);
         bytes
     };
-    (key(), TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key())))
+    let rng_seed = key();
+    let token_key = TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key()));
+    Secrets { rng_seed, token_key }
 }
 
 /// Returns a server configuration whose tokens take their key and their timestamps from the endpoint's environment.
@@ -30,7 +39,7 @@ pub(super) fn with_tokens(
     entropy: Seed,
     wall: Arc<dyn TimeProvider>,
 ) -> quinn::ServerConfig {
-    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).1));
+    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).token_key));
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     config.validation_token_config(tokens).time_source(Arc::new(TokenClock(wall)));
@@ -107,7 +116,7 @@ mod tests {
 
     #[test]
     fn token_opens_only_with_its_own_key_and_context() {
-        let key = |seed, random: &[u8]| secrets(Seed::new(seed)).1.aead_from_hkdf(random);
+        let key = |seed, random: &[u8]| secrets(Seed::new(seed)).token_key.aead_from_hkdf(random);
         let mut sealed = b"token".to_vec();
         key(1, b"a").seal(&mut sealed, b"address").unwrap();
         assert_eq!(key(1, b"a").open(&mut sealed.clone(), b"address").unwrap(), b"token");

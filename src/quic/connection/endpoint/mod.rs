@@ -207,6 +207,13 @@ struct TlsSettings {
     renewals: u64,
 }
 
+/// What the current TLS configurations of an endpoint were built from.
+#[derive(Clone)]
+struct TlsSource {
+    settings: TlsSettings,
+    credentials: Credentials,
+}
+
 /// A handle to an endpoint. All handles dial with the same credentials, also after these were replaced, and share the
 /// names that were looked up.
 ///
@@ -216,8 +223,7 @@ pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client: Arc<Mutex<quinn::ClientConfig>>,
     names: Arc<Names>,
-    /// What the present configurations were made of.
-    source: Arc<Mutex<(TlsSettings, Credentials)>>,
+    source: Arc<Mutex<TlsSource>>,
     pub(in crate::quic) trust: Arc<Trust>,
     /// `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
@@ -240,12 +246,12 @@ impl Endpoint {
     }
 
     pub(in crate::quic) fn timeouts(&self) -> Timeouts {
-        lock(&self.source).0.timeouts
+        lock(&self.source).settings.timeouts
     }
 
     /// Returns the name and the ID of the current certificate.
     pub(in crate::quic) fn sender(&self) -> Sender {
-        lock(&self.source).1.sender()
+        lock(&self.source).credentials.sender()
     }
 
     /// Returns the current configuration for incoming connections, unless this is the endpoint of a client.
@@ -284,7 +290,9 @@ impl ReloadableEndpoint {
 
     /// Shows in the metrics how long a node can use its certificate.
     pub(in crate::quic) fn export_expiry(&self) {
-        if let (EndpointRole::Node, Some(expires)) = (&self.tls_settings.purpose, self.expires) {
+        if matches!(self.tls_settings.purpose, EndpointRole::Node)
+            && let Some(expires) = self.expires
+        {
             // Exact until the year 2106.
             let expires = f64::from(saturating_u32(expires));
             metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
@@ -301,7 +309,7 @@ impl ReloadableEndpoint {
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client) = client;
-        let before = core::mem::replace(&mut lock(&self.endpoint.source).1, credentials.clone());
+        let before = core::mem::replace(&mut lock(&self.endpoint.source).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
         if before.chain != credentials.chain {
             self.endpoint.generation.set(self.endpoint.generation.get() + 1);
@@ -354,7 +362,8 @@ pub(in crate::quic) fn open_with(
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
     let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
     let names = Arc::new(Names::new(Arc::clone(&environment.resolver)));
-    let source = Arc::new(Mutex::new((tls_settings.clone(), credentials.clone())));
+    let source =
+        Arc::new(Mutex::new(TlsSource { settings: tls_settings.clone(), credentials: credentials.clone() }));
     let trust =
         Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
     let acceptor = Arc::new(Mutex::new(acceptor));
@@ -439,7 +448,8 @@ impl Credentials {
             }
         }
         self.trim_chain();
-        self.verify().map(|()| self)
+        self.verify()?;
+        Ok(self)
     }
 }
 
@@ -559,7 +569,9 @@ impl StoresServerSessions for Sessions {
     /// TLS 1.3 removes a session when it is resumed, so no ticket works twice.
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
         let session = self.kept.take(key);
-        self.resumed.fetch_add(u64::from(session.is_some()), Ordering::Relaxed);
+        if session.is_some() {
+            self.resumed.fetch_add(1, Ordering::Relaxed);
+        }
         session
     }
 
@@ -584,7 +596,7 @@ fn in_tls(error: rustls::Error) -> CredentialsError {
 fn endpoint_config(secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(secret)));
     let ids = entropy.stream("quic connection ids", 0);
-    config.rng_seed(Some(secrets(entropy).0)).grease_quic_bit(false);
+    config.rng_seed(Some(secrets(entropy).rng_seed)).grease_quic_bit(false);
     config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
     config
 }
