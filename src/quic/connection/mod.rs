@@ -30,6 +30,7 @@ use self::quota::Reservation;
 use self::reason::Reason;
 pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
+use crate::application::access::Denial;
 use crate::base::id::ClusterName;
 use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
@@ -336,7 +337,7 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
         Reason::OtherName => {
             format!("its certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())
         }
-        Reason::Expired => format!("{whose} certificate has expired, or is not valid yet ({text})"),
+        Reason::Expired => Denial::expired_certificate_reason(whose, &text),
         Reason::NoCertificate => format!("no certificate was presented ({text})"),
         Reason::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
         Reason::Handshake

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{CloseReason, chain_of};
-use crate::application::access::{Policy, Sender};
+use crate::application::access::{Denial, Policy, Sender};
 use crate::base::primitives::lock;
 use crate::node::Caller;
 use crate::quic::tls::credentials::expiry;
@@ -152,7 +152,7 @@ pub(super) fn verify(
         roots.add(authority.clone()).map_err(|error| error.to_string())?;
     }
     if roots.is_empty() {
-        return Err("all trusted CAs have expired".to_owned());
+        return Err(Denial::expired_authorities_reason());
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(crypto)).build();
     let verified =
