@@ -68,7 +68,7 @@ pub use self::connection::endpoint::{EndpointError, Environment, system_entropy}
 pub use self::connection::names::{Resolver, SystemResolver};
 pub use self::connection::renewal::{CertificateReloader, CredentialFiles, RenewalError};
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
-pub use self::join::newcomer::JoinConfig;
+pub use self::join::joiner::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
 #[doc(hidden)]
 pub use self::node::boxed::{BoxedMachine, IndirectMachine};

@@ -12,8 +12,8 @@
 //! them. The leader does not see that session, so the token also signs the join request itself.
 
 pub(super) mod inspection;
-pub(super) mod newcomer;
-pub(super) mod reception;
+pub(super) mod joiner;
+pub(super) mod member;
 
 use std::net::SocketAddr;
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::oneshot;
 
 use super::clients::Clients;
-use super::ending::Ending;
+use super::termination::Ending;
 use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::quic::{Client, RaftNodeError};

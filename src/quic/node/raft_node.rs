@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::Clients;
 use super::control::{NodeControl, Owner};
-use super::ending::Ending;
+use super::termination::Ending;
 use crate::driver::{Handle, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, LinkState, NotReady, Reply, Request, Status};

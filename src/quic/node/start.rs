@@ -13,17 +13,17 @@ use tokio::task::spawn_blocking;
 use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
 use super::embedded::Embedded;
-use super::ending::Ending;
 use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
 use super::lineage_notifier::LineageNotifier;
 use super::reachability;
 use super::settings::NodeSettings;
+use super::termination::Ending;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::driver::disk::DiskWorkers;
 use crate::driver::{Clock, Disk, Meter, Observer, is_clock_paused};
 use crate::quic::client::DEFAULT_TIMEOUT;
-use crate::quic::join::{SharedSettings, reception};
+use crate::quic::join::{self, SharedSettings};
 use crate::quic::{
     BoxFuture, Client, ClientConfig, Credentials, Environment, LaunchError, MemoryBudget, NodeBuilder, Parts,
     RaftConfig, RaftNode, RaftNodeError, RunningNode,
@@ -237,7 +237,7 @@ impl RaftNode {
             .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, config.clone())?;
         let (newcomers, reception) =
-            settings.shared.take().map(|shared| reception::open(client.clone(), shared)).unzip();
+            settings.shared.take().map(|shared| join::member::open(client.clone(), shared)).unzip();
         let (owner, dropped) = oneshot::channel();
         let (observer, reachability) = reachability::watch();
         let notifier = LineageNotifier(settings.lineage_to.take());

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::reception::admit;
+use super::member::admit;
 use super::{JoinError, JoinRequest, Outcome, SharedSettings, Welcome, challenge};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
