@@ -84,7 +84,7 @@ impl BroadcastQueue {
     }
 
     /// Removes the update about a member from the queue.
-    pub(super) fn take(&mut self, index: MemberIndex) {
+    pub(super) fn remove(&mut self, index: MemberIndex) {
         self.unlink(index);
         self.release_if_empty();
     }

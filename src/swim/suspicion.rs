@@ -396,7 +396,7 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
-    fn as_usize(seconds: u64) -> Instant {
+    fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
     }
 

@@ -72,7 +72,7 @@ impl Swim {
         let found = self.table.find(record.id);
         // A claim that another member passed on may be forged, with an epoch that the owner cannot exceed. So
         // it has to pass the stricter check.
-        let known = found.map(|index| self.table.entry(index).epoch);
+        let known_epoch = found.map(|index| self.table.entry(index).epoch);
         if !record.epoch.is_plausible(!is_first_hand, known_epoch, self.wall) || record.address.port() == 0 {
             self.stats.implausible += 1;
             return;

@@ -191,7 +191,7 @@ fn the_owner_of_a_falsified_record_publishes_it_again() {
     hears(&mut other, 10, 3, &[Update::Alive { record: record(2, 1), metadata: None }]);
     assert_ne!(swim.membership_hash(), other.membership_hash(), "it shows in every datagram");
     assert_ne!(swim.membership_hash(), hash);
-    let theirs = other.differences(&[0; table::BUCKETS]);
+    let theirs = other.answer_digest(&[0; table::BUCKETS]);
     let call = comparison(&mut swim);
     swim.handle(at(21), Input::Answered { call, from: node(3), answer: theirs });
     assert!(is_told(&mut swim, 400));
@@ -254,5 +254,5 @@ fn queue_of_accused_members_is_bounded() {
     for _ in 0..70_000 {
         swim.accuse(node(2), epoch(0));
     }
-    assert_eq!(swim.syncing.accused(), 65_536);
+    assert_eq!(swim.syncing.accused_count(), 65_536);
 }

@@ -618,9 +618,9 @@ fn comparison_that_cannot_send_its_exchange_frees_only_its_own_slot() {
     let mut swim = member(3);
     let [peer, other] = [2, 3].map(|id| swim.target_of(node(id)).unwrap());
     swim.compare_tables(peer);
-    while swim.ask(other, state::Purpose::Ping { sequence: 0 }, Question::Ping) {}
+    while swim.send_request(other, state::Purpose::Ping { sequence: 0 }, Question::Ping) {}
     for (from, in_progress) in [(other, 1), (peer, 0)] {
-        swim.differ(from, (0..=u8::MAX).collect(), Vec::new());
+        swim.handle_differences(from, (0..=u8::MAX).collect(), Vec::new());
         assert_eq!(swim.syncing.in_progress.len(), in_progress);
     }
 }
@@ -628,7 +628,7 @@ fn comparison_that_cannot_send_its_exchange_frees_only_its_own_slot() {
 #[test]
 fn exchange_ends_with_the_bucket_that_reaches_its_limit() {
     let mut swim = member(21_000);
-    swim.differ(swim.target_of(node(2)).unwrap(), (0..=u8::MAX).collect(), Vec::new());
+    swim.handle_differences(swim.target_of(node(2)).unwrap(), (0..=u8::MAX).collect(), Vec::new());
     let Some(Output::Ask { question: Question::Exchange { cards, .. }, .. }) = swim.poll() else {
         panic!("the member sends no exchange");
     };
