@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::offline::{DataDirOptions, open};
 use crate::output::Failure;
 use crate::plural::counted;
-use crate::recover::named;
+use crate::recover::list_partitions;
 use crate::waiting::{NOTICE_AFTER, watch_quorum};
 use crate::{file, values};
 
@@ -104,7 +104,7 @@ fn warn_of_missing_writes(report: &Report) {
          after index {last}, and any record that the node's replicas have not received"
     );
     if !report.partitions_elsewhere.is_empty() {
-        let partitions = named(&report.partitions_elsewhere);
+        let partitions = list_partitions(&report.partitions_elsewhere);
         eprintln!("warning: it lacks all records of {partitions}, of which node {node} has no replica");
     }
 }
@@ -307,7 +307,7 @@ async fn announce_leaderless(client: Client) {
     let name = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
     let partitions: Vec<(String, u32)> = metadata.leaderless().filter_map(name).collect();
     if !partitions.is_empty() {
-        eprintln!("waiting for a leader of {}", named(&partitions));
+        eprintln!("waiting for a leader of {}", list_partitions(&partitions));
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Options {
     #[arg(long)]
     cluster: ClusterName,
     /// Output directory; created if it does not exist. A node file without `tls` looks into `certs` beside it.
-    #[arg(long, value_name = "DIR", default_value = "certs", value_parser = crate::values::created())]
+    #[arg(long, value_name = "DIR", default_value = "certs", value_parser = crate::values::new_path())]
     out: PathBuf,
     /// IDs of the nodes, separated by commas.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3])]

@@ -30,9 +30,9 @@ const NODES: [u64; 3] = [1, 2, 3];
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Role, term and leader that a node printed.
-pub struct Observed {
+pub struct SoftStateChange {
     pub node: u64,
-    pub standing: SoftState,
+    pub soft_state: SoftState,
     pub at: Instant,
 }
 
@@ -42,58 +42,65 @@ pub struct Cluster {
     program: PathBuf,
     /// Words in front of it, such as the command line of a profiler.
     wrapper: Vec<OsString>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     authority: Authority,
     names: SortedMap<u64, PeerName>,
     /// Address of the leader, after [`Cluster::wait_for_leader`].
     leader: Option<PeerName>,
     processes: SortedMap<u64, Child>,
-    printed: mpsc::UnboundedSender<Observed>,
-    standings: mpsc::UnboundedReceiver<Observed>,
+    soft_state_sender: mpsc::UnboundedSender<SoftStateChange>,
+    soft_states: mpsc::UnboundedReceiver<SoftStateChange>,
 }
 
 impl Cluster {
-    /// Starts the nodes, with their data in a new directory in `place`. Appends `more` to the configuration of each.
-    pub async fn start(place: &Path, more: &str) -> Result<Cluster, Failure> {
-        Cluster::start_program(&std::env::current_exe()?, place, more).await
+    /// Starts the nodes, with their data in a new directory in `parent`. Appends `extra_config` to the configuration of each.
+    pub async fn start(parent: &Path, extra_config: &str) -> Result<Cluster, Failure> {
+        Cluster::start_program(&std::env::current_exe()?, parent, extra_config).await
     }
 
     /// Starts nodes of any build, like [`Cluster::start`]. `program` is the path of its executable.
-    pub async fn start_program(program: &Path, place: &Path, more: &str) -> Result<Cluster, Failure> {
-        Cluster::start_under(Vec::new(), program, place, &|_| more.to_owned()).await
+    pub async fn start_program(
+        program: &Path,
+        parent: &Path,
+        extra_config: &str,
+    ) -> Result<Cluster, Failure> {
+        Cluster::start_under(Vec::new(), program, parent, &|_| extra_config.to_owned()).await
     }
 
     /// Starts nodes like [`Cluster::start_program`], through a command that runs them in its own process.
     ///
-    /// `more` gets the address of each node.
+    /// `extra_config` gets the address of each node.
     pub async fn start_under(
         wrapper: Vec<OsString>,
         program: &Path,
-        place: &Path,
-        more: &dyn Fn(&PeerName) -> String,
+        parent: &Path,
+        extra_config: &dyn Fn(&PeerName) -> String,
     ) -> Result<Cluster, Failure> {
-        let folder = tempfile::Builder::new().prefix("rivven-").tempdir_in(place)?;
+        let directory = tempfile::Builder::new().prefix("rivven-").tempdir_in(parent)?;
         let authority = Authority::generate(CLUSTER)?;
-        authority.write(folder.path())?;
-        let (printed, standings) = mpsc::unbounded_channel();
+        authority.write(directory.path())?;
+        let (soft_state_sender, soft_states) = mpsc::unbounded_channel();
         let names = free_addresses()?;
         let program = program.to_owned();
         let processes = SortedMap::new();
         let mut cluster = Cluster {
             program,
             wrapper,
-            folder,
+            directory,
             authority,
             names,
             leader: None,
             processes,
-            printed,
-            standings,
+            soft_state_sender,
+            soft_states,
         };
         for node in NODES {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
-            cluster.authority.issue_files(&identity, cluster.folder.path(), &format!("node-{node}"))?;
-            fs::write(cluster.config_path(node), cluster.config(node) + &more(&cluster.names[&node]))?;
+            cluster.authority.issue_files(&identity, cluster.directory.path(), &format!("node-{node}"))?;
+            fs::write(
+                cluster.config_path(node),
+                cluster.config(node) + &extra_config(&cluster.names[&node]),
+            )?;
             cluster.restart(node).await?;
         }
         Ok(cluster)
@@ -101,9 +108,9 @@ impl Cluster {
 
     /// Starts the process of a node.
     pub async fn restart(&mut self, node: u64) -> Result<(), Failure> {
-        let words = [&self.wrapper[..], &[self.program.clone().into()]].concat();
-        let mut process = Command::new(&words[0])
-            .args(&words[1..])
+        let command_line = [&self.wrapper[..], &[self.program.clone().into()]].concat();
+        let mut process = Command::new(&command_line[0])
+            .args(&command_line[1..])
             .args(["run", "--json", "--config"])
             .arg(self.config_path(node))
             // The audit log of this program's own requests would bury its output.
@@ -118,13 +125,13 @@ impl Cluster {
             .map_err(|error| Failure(format!("cannot start {}: {error}", self.program.display())))?;
         let stdout =
             process.stdout.take().ok_or_else(|| Failure("cannot read the output of a node".to_owned()))?;
-        let printed = self.printed.clone();
+        let soft_state_sender = self.soft_state_sender.clone();
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 let at = Instant::now();
-                if let Ok(Event::Standing(standing)) = serde_json::from_str(&line) {
-                    let _ = printed.send(Observed { node, standing, at });
+                if let Ok(Event::Standing(soft_state)) = serde_json::from_str(&line) {
+                    let _ = soft_state_sender.send(SoftStateChange { node, soft_state, at });
                 }
             }
         });
@@ -162,8 +169,8 @@ impl Cluster {
     }
 
     /// Waits until a node prints a new role, term or leader.
-    pub async fn next_standing(&mut self) -> Result<Observed, Failure> {
-        self.standings
+    pub async fn next_soft_state(&mut self) -> Result<SoftStateChange, Failure> {
+        self.soft_states
             .recv()
             .await
             .ok_or_else(|| Failure("all nodes have stopped printing events".to_owned()))
@@ -173,8 +180,8 @@ impl Cluster {
     pub async fn wait_for_leader(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
-            if let Ok(observed) = timeout(Duration::from_secs(1), self.next_standing()).await
-                && let Some(leader) = observed?.standing.leader
+            if let Ok(observed) = timeout(Duration::from_secs(1), self.next_soft_state()).await
+                && let Some(leader) = observed?.soft_state.leader
             {
                 self.leader = self.names.get(&leader.value()).cloned();
                 return Ok(());
@@ -189,12 +196,12 @@ impl Cluster {
     }
 
     /// Discards the events that were printed so far.
-    pub fn forget_events(&mut self) {
-        while self.standings.try_recv().is_ok() {}
+    pub fn discard_events(&mut self) {
+        while self.soft_states.try_recv().is_ok() {}
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     pub fn addresses(&self) -> Vec<&str> {
@@ -211,7 +218,7 @@ impl Cluster {
 
     /// Issues a client's certificate and key, as files of this name.
     pub fn client_files(&self, name: &str) -> Result<(PathBuf, PathBuf), Failure> {
-        Ok(self.authority.issue_files(&self.identity(Caller::Client)?, self.folder(), name)?)
+        Ok(self.authority.issue_files(&self.identity(Caller::Client)?, self.directory(), name)?)
     }
 
     /// Opens a client that knows all nodes.
@@ -228,7 +235,7 @@ impl Cluster {
     }
 
     fn config_path(&self, node: u64) -> PathBuf {
-        self.folder.path().join(format!("node-{node}.yaml"))
+        self.directory.path().join(format!("node-{node}.yaml"))
     }
 
     fn config(&self, node: u64) -> String {
@@ -250,13 +257,13 @@ fn node_id(node: u64) -> Result<NodeId, Failure> {
 
 /// Finds a free port for each node, below the range from which the system gives ports to clients.
 fn free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
-    let mut choices = system_entropy()?.stream("demo ports", 0);
+    let mut rng = system_entropy()?.stream("demo ports", 0);
     let mut names = SortedMap::new();
     for node in NODES {
         let port = loop {
-            let port = u16::try_from(choices.between(20_000, 32_000))?;
-            let is_ours = names.values().any(|name: &PeerName| name.port() == port);
-            if !is_ours && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+            let port = u16::try_from(rng.between(20_000, 32_000))?;
+            let is_taken = names.values().any(|name: &PeerName| name.port() == port);
+            if !is_taken && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
                 break port;
             }
         };

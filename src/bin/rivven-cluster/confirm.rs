@@ -28,8 +28,8 @@ impl Confirmation {
         if !self.is_needed() {
             return Ok(());
         }
-        crate::output::complain(format_args!("{loss}\nContinue? [y/N] "));
-        match answer()?.to_lowercase().as_str() {
+        crate::output::print_error(format_args!("{loss}\nContinue? [y/N] "));
+        match read_answer()?.to_lowercase().as_str() {
             "y" | "yes" => Ok(()),
             _ => Err(Failure("cancelled; nothing has changed".to_owned())),
         }
@@ -37,13 +37,13 @@ impl Confirmation {
 }
 
 /// Asks the operator to type the name of the cluster or topic, even without a terminal.
-pub fn is_confirmed(what: &str, name: &str) -> Result<bool, Failure> {
-    print!("Type the name of the {what} to continue: ");
+pub fn is_confirmed(kind: &str, name: &str) -> Result<bool, Failure> {
+    print!("Type the name of the {kind} to continue: ");
     io::stdout().flush()?;
-    Ok(answer()? == name)
+    Ok(read_answer()? == name)
 }
 
-fn answer() -> io::Result<String> {
+fn read_answer() -> io::Result<String> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     Ok(line.trim().to_owned())

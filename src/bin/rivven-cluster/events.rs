@@ -20,17 +20,17 @@ struct Timed<'a> {
 }
 
 /// Whether each line has its time. Released scripts match whole lines, and decode JSON as an [`Event`], so they get none.
-static HAS_TIMES: AtomicBool = AtomicBool::new(false);
+static SHOWS_TIMESTAMPS: AtomicBool = AtomicBool::new(false);
 
 /// Adds the time to all later lines.
 pub fn show_times() {
-    HAS_TIMES.store(true, Ordering::Relaxed);
+    SHOWS_TIMESTAMPS.store(true, Ordering::Relaxed);
 }
 
 /// Prints a line of text.
-pub fn say(line: &str) {
-    let time = if HAS_TIMES.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
-    EVENTS.say(format!("{time}{line}\n").into_bytes());
+pub fn print_line(line: &str) {
+    let time = if SHOWS_TIMESTAMPS.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
+    EVENTS.send(format!("{time}{line}\n").into_bytes());
 }
 
 /// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
@@ -38,13 +38,13 @@ pub fn print_json(event: &Event) {
     if matches!(event, Event::MessageDenied { .. }) {
         return;
     }
-    let line = if HAS_TIMES.load(Ordering::Relaxed) {
+    let line = if SHOWS_TIMESTAMPS.load(Ordering::Relaxed) {
         serde_json::to_string(&Timed { time: timestamp(), event })
     } else {
         serde_json::to_string(event)
     };
     match line {
-        Ok(line) => EVENTS.say(format!("{line}\n").into_bytes()),
+        Ok(line) => EVENTS.send(format!("{line}\n").into_bytes()),
         Err(error) => tracing::error!("cannot print an event: {error}"),
     }
 }
@@ -52,7 +52,7 @@ pub fn print_json(event: &Event) {
 /// Prints an event as text. Clients change the metadata all the time, so only the debug log has those events.
 pub fn print_text(event: &Event) {
     if !matches!(event, Event::MessageDenied { .. } | Event::Metadata { .. }) {
-        say(&describe(event));
+        print_line(&describe(event));
     }
 }
 
@@ -65,10 +65,10 @@ fn describe(event: &Event) -> String {
         Event::FormationRefused(refusal) => format!("operator action required: {refusal}"),
         Event::TakenIn => "this node has joined the cluster".to_owned(),
         Event::Membership(membership) => describe_membership(membership),
-        Event::Standing(standing) => {
+        Event::Standing(soft_state) => {
             let leader =
-                standing.leader.map_or("no leader".to_owned(), |leader| format!("node {leader} leads"));
-            format!("{} in term {}; {leader}", standing.role, standing.term)
+                soft_state.leader.map_or("no leader".to_owned(), |leader| format!("node {leader} leads"));
+            format!("{} in term {}; {leader}", soft_state.role, soft_state.term)
         }
         Event::Alarm { from, refusal } => {
             format!("ALARM: node {from} violated the Raft protocol: {refusal:?}")
@@ -163,7 +163,7 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::ZoneUnreachable(zone) => format!(
             "many members stopped answering at once, the latest in zone {zone}: probably a network failure"
         ),
-        swim::Event::BacklogHigh(pieces) => format!("{pieces} updates are waiting to be sent"),
+        swim::Event::BacklogHigh(updates) => format!("{updates} updates are waiting to be sent"),
         swim::Event::VersionMismatch(node) => format!("node {node} uses an incompatible protocol version"),
         swim::Event::Fenced => "another process with this node's id was started later".to_owned(),
         swim::Event::DialFailed(address, why) => format!("cannot connect to {address}: {why}"),

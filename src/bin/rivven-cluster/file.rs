@@ -75,13 +75,13 @@ pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
 
 /// Returns the files of another certificate: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If
 /// the node's CA file does not exist, `ca.pem` next to the certificate is used. A client's file has everything.
-pub fn files_of(holder: &Path, tls: &TlsPaths) -> CredentialFiles {
-    if ClientFile::is_at(holder) {
-        return CredentialFiles::single(holder);
+pub fn files_of(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
+    if ClientFile::is_at(key_stem) {
+        return CredentialFiles::single(key_stem);
     }
-    let with = |ending: &str| -> PathBuf { holder.with_added_extension(ending) };
-    let beside = holder.with_file_name("ca.pem");
-    let authority = if !tls.ca.exists() && beside.exists() { beside } else { tls.ca.clone() };
+    let with = |ending: &str| -> PathBuf { key_stem.with_added_extension(ending) };
+    let adjacent_ca = key_stem.with_file_name("ca.pem");
+    let authority = if !tls.ca.exists() && adjacent_ca.exists() { adjacent_ca } else { tls.ca.clone() };
     CredentialFiles { authority, certificate: with("pem"), key: with("key") }
 }
 

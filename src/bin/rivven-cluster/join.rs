@@ -15,9 +15,9 @@ use crate::waiting::announced;
 use crate::{access, check, file, values};
 
 /// Pause between two attempts of `run --join`.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of the file next to the configuration file that keeps `run` from starting the node.
-const HOLD: &str = "hold";
+const HOLD_FILE: &str = "hold";
 
 #[derive(clap::Args)]
 struct Target {
@@ -25,7 +25,7 @@ struct Target {
     #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Directory for the node's configuration file, certificates and data [default: that of --config].
-    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]
+    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::new_path())]
     folder: Option<PathBuf>,
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
@@ -35,7 +35,7 @@ struct Target {
     rack: Option<String>,
 }
 
-fn placed(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
+fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
     let folder = rack.into_iter().fold(folder, NodeFolder::with_rack);
     if is_learner { folder.as_learner() } else { folder }
 }
@@ -49,7 +49,7 @@ impl Target {
             Some(folder) => folder,
             None => file::directory_of(&self.config)?,
         };
-        let folder = placed(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
+        let folder = with_placement(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
         Ok((folder, NodeOptions { metrics_address: self.metrics }))
     }
 }
@@ -64,7 +64,7 @@ pub struct InitOptions {
     #[arg(long)]
     cluster: ClusterName,
     /// Address at which other hosts reach this node, as host:port. Gossip uses this UDP port plus 1000.
-    #[arg(long, value_parser = reachable)]
+    #[arg(long, value_parser = parse_reachable_address)]
     address: PeerName,
     /// Use the CA in DIR/authority although it has founded a cluster. Each cluster then accepts the certificates of the other.
     ///
@@ -91,7 +91,7 @@ pub struct JoinOptions {
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address at which members reach this node [default: this host's IP address, the first member's port].
-    #[arg(long, value_parser = reachable)]
+    #[arg(long, value_parser = parse_reachable_address)]
     address: Option<PeerName>,
     /// ID of the node to replace, if it lost its disk and had another address.
     #[arg(long, value_name = "NODE")]
@@ -119,7 +119,7 @@ pub struct Unattended {
     #[arg(long, value_name = "FILE", requires = "join")]
     token_file: Option<PathBuf>,
     /// With --join: address at which members reach this node.
-    #[arg(long, requires = "join", value_parser = reachable)]
+    #[arg(long, requires = "join", value_parser = parse_reachable_address)]
     address: Option<PeerName>,
     /// With --join: `metrics_address` for a newly written configuration file.
     #[arg(long, value_name = "ADDRESS", requires = "join")]
@@ -132,7 +132,7 @@ pub struct Unattended {
     learner: bool,
 }
 
-pub fn reachable(text: &str) -> Result<PeerName, String> {
+pub fn parse_reachable_address(text: &str) -> Result<PeerName, String> {
     let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
     config::check_address(&address).map(|()| address)
 }
@@ -223,7 +223,7 @@ fn describe(joined: &Joined) -> Vec<String> {
 impl Unattended {
     /// Waits until the node is not held and, with `--join`, until the file belongs to a node that can start.
     pub async fn prepare(&self, path: &Path) -> Result<(), Failure> {
-        let hold = path.with_file_name(HOLD);
+        let hold = path.with_file_name(HOLD_FILE);
         loop {
             if hold.exists() {
                 tracing::warn!("the node does not start until {} is deleted", hold.display());
@@ -239,7 +239,8 @@ impl Unattended {
 
     async fn join(&self, path: &Path) -> Result<(), Failure> {
         let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
-        let folder = placed(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
+        let folder =
+            with_placement(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
         let mut reported = String::new();
         while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
             let before = std::fs::read(path).ok();
@@ -268,7 +269,7 @@ impl Unattended {
                 }
                 Err(_) => {}
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
         if let Ok(file) = NodeFile::read(path) {
             self.warn_of_ignored_flags(&file, address);
@@ -315,7 +316,7 @@ impl Unattended {
 
 async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
-        sleep(PAUSE / 4).await;
+        sleep(RETRY_INTERVAL / 4).await;
     }
 }
 

@@ -79,7 +79,7 @@ impl Lines {
 
     /// Writes a text, which consists of whole lines, as soon as the reader allows it. Without its thread, this writes to the
     /// standard error.
-    pub fn say(&self, text: Vec<u8>) {
+    pub fn send(&self, text: Vec<u8>) {
         let Some(queue) = self.queue.get() else {
             let _ = io::stderr().write_all(&text);
             return;
@@ -105,7 +105,7 @@ pub struct Writer(pub &'static Lines);
 
 impl Write for Writer {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0.say(text.to_vec());
+        self.0.send(text.to_vec());
         Ok(text.len())
     }
 

@@ -15,7 +15,7 @@ macro_rules! println {
     ($($text:tt)*) => { $crate::output::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 macro_rules! eprintln {
-    ($($text:tt)*) => { $crate::output::complain(format_args!("{}\n", format_args!($($text)*))) };
+    ($($text:tt)*) => { $crate::output::print_error(format_args!("{}\n", format_args!($($text)*))) };
 }
 
 mod access;
@@ -157,9 +157,9 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
         .parse_lossy(&directives);
-    let is_chosen = directives == "off" || directives.contains(AUDIT_TARGET);
+    let names_audit_log = directives == "off" || directives.contains(AUDIT_TARGET);
     match format!("{AUDIT_TARGET}=info").parse() {
-        Ok(audit) if matches!(command, Command::Run(_)) && !is_chosen => filter.add_directive(audit),
+        Ok(audit) if matches!(command, Command::Run(_)) && !names_audit_log => filter.add_directive(audit),
         Ok(_) | Err(_) => filter,
     }
 }
@@ -179,13 +179,13 @@ fn main() -> ExitCode {
     global::check_conflicts(&mut root, &matches).unwrap_or_else(|error| error.exit());
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // https://no-color.org
-    let is_colourless = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let is_colourful = io::stderr().is_terminal() && !is_colourless;
+    let has_no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let uses_color = io::stderr().is_terminal() && !has_no_color;
     // If the thread cannot be started, log lines are written synchronously.
     let _ = LOG.start(&io::stderr());
     tracing_subscriber::fmt()
         .with_writer(|| Writer(&LOG))
-        .with_ansi(is_colourful)
+        .with_ansi(uses_color)
         .with_env_filter(log_filter(&arguments.command))
         .log_internal_errors(false)
         .init();
@@ -199,14 +199,14 @@ fn main() -> ExitCode {
         memory::economize();
     }
     if !handles_signals {
-        signals::end_as_first_process();
+        signals::handle_signals_as_pid_1();
     }
     let is_health = matches!(arguments.command, Command::Health(_));
-    let done = start(arguments.command);
-    let done = if is_health { done } else { done.map_err(waiting::with_advice) };
-    let code = done.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
+    let result = start(arguments.command);
+    let result = if is_health { result } else { result.map_err(waiting::with_advice) };
+    let code = result.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
         // The exit code reports the failure even if nothing reads standard error.
-        LOG.say(format!("error: {failure}\n").into_bytes());
+        LOG.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
     EVENTS.flush();
@@ -215,28 +215,28 @@ fn main() -> ExitCode {
 }
 
 /// Maximum number of files that a command has open at its start. A node needs more, for its log and its peers.
-const FILES: usize = 16;
+const DESCRIPTORS_MIN: usize = 16;
 
 /// Runs a command. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
 fn start(command: Command) -> Result<ExitCode, Failure> {
-    let spare: Result<Vec<File>, io::Error> = (0..FILES).map(|_| File::open("/dev/null")).collect();
+    let spare: Result<Vec<File>, io::Error> = (0..DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
     drop(spare.map_err(|error| {
-        Failure(format!("cannot open {FILES} files: {error}; raise the limit (`ulimit -n`)"))
+        Failure(format!("cannot open {DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"))
     })?);
     if let Command::Run(options) = command {
         return run_dedicated(async move { run::run(&options).await })?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // `block_on` would compile a future of a concrete type three times.
-    let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(carry_out(command));
-    let done = runtime.block_on(command);
+    let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(execute(command));
+    let result = runtime.block_on(command);
     // The remaining tasks may be blocked in a DNS lookup.
     runtime.shutdown_background();
-    done
+    result
 }
 
-async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
-    let done = match command {
+async fn execute(command: Command) -> Result<ExitCode, Failure> {
+    let result = match command {
         Command::Kv(options) => return kv::kv(&options).await,
         Command::Run(_) => unreachable!("a node has its own runtime"),
         Command::Lock(options) => return lock::lock(&options).await,
@@ -280,7 +280,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
             Ok(())
         }
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

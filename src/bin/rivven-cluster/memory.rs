@@ -12,10 +12,10 @@ use std::process::Command;
 use rivven_cluster::config::NodeFile;
 
 /// Environment variable with the time after which free memory is returned, in milliseconds.
-const DELAY: &str = "MIMALLOC_PURGE_DELAY";
+const PURGE_DELAY_VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 /// Settings for a large budget and for a small one. The user's own take precedence.
-const FAST: &[(&str, &str)] = &[(DELAY, "10000")];
-const FRUGAL: &[(&str, &str)] = &[(DELAY, "0"), ("MIMALLOC_ALLOW_THP", "0")];
+const FAST: &[(&str, &str)] = &[(PURGE_DELAY_VARIABLE, "10000")];
+const FRUGAL: &[(&str, &str)] = &[(PURGE_DELAY_VARIABLE, "0"), ("MIMALLOC_ALLOW_THP", "0")];
 /// Smallest snapshot threshold of a large budget, in bytes. A budget of 512 MiB gives it.
 const LARGE_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -35,15 +35,15 @@ pub fn economize() {
 /// Re-executes the process, because the allocator reads its settings at process start. If that fails, it runs without them.
 fn apply(settings: &[(&str, &str)]) {
     let Ok(program) = env::current_exe() else { return };
-    if env::var_os(DELAY).is_some() {
+    if env::var_os(PURGE_DELAY_VARIABLE).is_some() {
         return;
     }
     let mut arguments = env::args_os();
-    let mut again = Command::new(program);
+    let mut command = Command::new(program);
     if let Some(name) = arguments.next() {
-        again.arg0(name);
+        command.arg0(name);
     }
     let unset = settings.iter().copied().filter(|(name, _)| env::var_os(name).is_none());
-    let error = again.args(arguments).envs(unset).exec();
-    tracing::debug!(%error, "cannot re-execute with {DELAY}");
+    let error = command.args(arguments).envs(unset).exec();
+    tracing::debug!(%error, "cannot re-execute with {PURGE_DELAY_VARIABLE}");
 }

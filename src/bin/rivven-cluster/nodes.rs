@@ -57,7 +57,7 @@ enum Action {
 #[derive(clap::Args)]
 pub struct ExplainOptions {
     #[command(subcommand)]
-    what: ExplainTarget,
+    target: ExplainTarget,
 }
 
 #[derive(clap::Subcommand)]
@@ -175,7 +175,7 @@ fn describe(record: &NodeRecord) -> String {
 }
 
 pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
-    let ExplainTarget::Node { access, node, json } = &options.what;
+    let ExplainTarget::Node { access, node, json } = &options.target;
     let client = access.client()?;
     let explanation = client.explain(id(*node)?).await?;
     client.close();
@@ -222,8 +222,8 @@ fn print(explanation: &Explanation) {
         }
         None => println!("gossip     no information"),
     }
-    if let Some(away) = explanation.fenced_for {
-        println!("fenced     for at least {} s, as seen by this leader", away.as_secs());
+    if let Some(duration) = explanation.fenced_for {
+        println!("fenced     for at least {} s, as seen by this leader", duration.as_secs());
         println!(
             "hold       it must send heartbeats for {} ms before it is unfenced",
             explanation.hold.as_millis()

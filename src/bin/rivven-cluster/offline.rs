@@ -62,7 +62,7 @@ type Store = SegmentStorage<ReadOnly<SystemFolder>>;
 
 pub fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
     let folder = SystemFolder::look(path)?;
-    check_whole(&folder)?;
+    check_no_unfinished_work(&folder)?;
     SegmentStorage::resume(folder, owner, 0, |_| {}).map_err(with_advice)
 }
 
@@ -78,9 +78,9 @@ fn with_advice(error: StorageError) -> Failure {
 }
 
 /// Rejects a data directory with an unfinished quarantine or restore.
-pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
+pub fn check_no_unfinished_work(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
-        let place = folder.place();
+        let place = folder.data_dir();
         return Err(Failure(format!(
             "{place} is damaged, and its quarantine is unfinished: start the node to finish it"
         )));
@@ -94,28 +94,28 @@ pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
 #[derive(clap::Args)]
 pub struct InspectOptions {
     #[command(flatten)]
-    place: DataDirOptions,
+    data_dir: DataDirOptions,
     /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
-    let (path, owner) = options.place.find()?;
+    let (path, owner) = options.data_dir.find()?;
     let (durable, survey) = read(&path, &owner)?;
-    let mut told = describe(&owner, &durable, &survey);
+    let mut description = describe(&owner, &durable, &survey);
     if options.json {
-        print_json(&told)?;
+        print_json(&description)?;
     } else {
-        told["standing"] = describe_formation(&durable.standing).into();
-        print(&told, "");
+        description["standing"] = describe_formation(&durable.standing).into();
+        print(&description, "");
     }
     Ok(())
 }
 
 fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Value {
     let Durable { boot, standing, snapshot, entries, hard_state, logs } = durable;
-    let ledger = snapshot.as_ref().map(|snapshot| ClusterState::restore(&snapshot.state));
+    let cluster_state = snapshot.as_ref().map(|snapshot| ClusterState::restore(&snapshot.state));
     let snapshot = snapshot.as_ref().map(|snapshot| {
         json!({
             "index": snapshot.at.index,
@@ -126,14 +126,14 @@ fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Va
             "removed": snapshot.membership.removed(),
         })
     });
-    let state = ledger.map(|ledger| match ledger {
-        Ok((ledger, state)) => json!({
+    let state = cluster_state.map(|cluster_state| match cluster_state {
+        Ok((cluster_state, state)) => json!({
             "state_machine_bytes": state.len(),
-            "sessions": ledger.sessions(),
-            "feature_level": ledger.metadata().feature_level(),
-            "nodes": ledger.metadata().nodes().count(),
-            "topics": ledger.metadata().topics().count(),
-            "partitions": ledger.metadata().partitions(),
+            "sessions": cluster_state.sessions(),
+            "feature_level": cluster_state.metadata().feature_level(),
+            "nodes": cluster_state.metadata().nodes().count(),
+            "topics": cluster_state.metadata().topics().count(),
+            "partitions": cluster_state.metadata().partitions(),
         }),
         Err(error) => json!({ "unreadable": error.to_string() }),
     });
@@ -197,7 +197,7 @@ fn print(value: &serde_json::Value, indent: &str) {
 #[derive(clap::Args)]
 pub struct VerifyOptions {
     #[command(flatten)]
-    place: DataDirOptions,
+    data_dir: DataDirOptions,
     /// Verify this file from `backup` instead; `-` is standard input. Needs no configuration file.
     #[arg(long, value_name = "FILE", conflicts_with = "data_dir")]
     from: Option<PathBuf>,
@@ -208,7 +208,7 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
         return verify_backup(from)
             .map_err(|Failure(problem)| Failure(format!("{}: {problem}", from.display())));
     }
-    let (path, owner) = options.place.find()?;
+    let (path, owner) = options.data_dir.find()?;
     let (durable, survey) = read(&path, &owner)?;
     durable.check(owner.node)?;
     if let Some(snapshot) = &durable.snapshot {

@@ -12,11 +12,11 @@ pub const DEBUG_BUILD: &str =
     "note: this is a debug build, so its times are not those of the product; measure with a release build";
 
 /// The first write error, except that of a closed pipe.
-static PROBLEM: Mutex<Option<String>> = Mutex::new(None);
+static WRITE_ERROR: Mutex<Option<String>> = Mutex::new(None);
 
 /// Writes to the standard output.
 pub fn print(text: Arguments<'_>) {
-    note(io::stdout().lock().write_fmt(text));
+    check_write(io::stdout().lock().write_fmt(text));
 }
 
 /// Writes a value as JSON to the standard output.
@@ -26,15 +26,15 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
 }
 
 /// Writes to the standard error without private keys and join tokens, and ignores write errors.
-pub fn complain(text: Arguments<'_>) {
+pub fn print_error(text: Arguments<'_>) {
     let _ = io::stderr().lock().write_all(redact(&text.to_string()).as_bytes());
 }
 
 /// Remembers a write error. Returns false if there was one.
-pub fn note(written: io::Result<()>) -> bool {
-    let Err(error) = written else { return true };
+pub fn check_write(result: io::Result<()>) -> bool {
+    let Err(error) = result else { return true };
     if error.kind() != ErrorKind::BrokenPipe {
-        let mut problem = lock(&PROBLEM);
+        let mut problem = lock(&WRITE_ERROR);
         problem.get_or_insert_with(|| error.to_string());
     }
     false
@@ -42,8 +42,8 @@ pub fn note(written: io::Result<()>) -> bool {
 
 /// Checks that all output was written.
 pub fn check() -> Result<(), Failure> {
-    note(io::stdout().lock().flush());
-    let problem = lock(&PROBLEM).take();
+    check_write(io::stdout().lock().flush());
+    let problem = lock(&WRITE_ERROR).take();
     problem.map_or(Ok(()), |problem| Err(Failure(format!("cannot write the output: {problem}"))))
 }
 

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::access::{Access, id, ids};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
-use crate::topic::NODES_COME_WITHIN;
+use crate::topic::NODE_STARTUP_TIMEOUT;
 use crate::waiting::announced;
 
 /// Preview, start and cancel a rebalance of partition replicas.
@@ -78,11 +78,12 @@ struct Active {
 
 pub async fn plan(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Show { access, more, json } => {
-            let more = more.iter().map(|text| extra(text)).collect::<Result<_, _>>()?;
+        Action::Show { access, more: extra_nodes, json } => {
+            let extra_nodes =
+                extra_nodes.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
             let (client, manager) = access.as_operator().partitions().await?;
             let active = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
-            let planned = manager.plan(more)?;
+            let planned = manager.plan(extra_nodes)?;
             let moves = match manager.moves().await {
                 Err(ClientError::NotUpgraded(_)) => None,
                 listed => Some(listed?),
@@ -121,7 +122,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
 }
 
 /// Parses a node that does not exist yet.
-fn extra(text: &str) -> Result<PlanNode, Failure> {
+fn parse_extra_node(text: &str) -> Result<PlanNode, Failure> {
     let (number, rack) = text.split_once('@').map_or((text, None), |(number, rack)| (number, Some(rack)));
     let number =
         number.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
@@ -145,7 +146,7 @@ async fn wait_for_new_nodes(
         nodes.into_iter().filter(|node| is_active(*node) || is_empty(*node)).count()
     });
     let active = announced("new nodes to become active", manager.wait_for_nodes(expected));
-    if timeout(limit.unwrap_or(NODES_COME_WITHIN), active).await.is_err() {
+    if timeout(limit.unwrap_or(NODE_STARTUP_TIMEOUT), active).await.is_err() {
         eprintln!("note: the plan leaves out the nodes that are not active; see `node list`");
     }
     Ok(())
@@ -208,13 +209,13 @@ fn print_planned(planned: &Plan, metadata: &Metadata) {
         counted(changes.len(), "partition"),
         counted(moves, "replica")
     );
-    let part = |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
+    let decimal = |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
     println!(
         "fullest node: {} times its share of replicas before, {} after; {} and {} times its share of leaders",
-        part(certificate.replicas_before),
-        part(certificate.replicas_after),
-        part(certificate.leaders_before),
-        part(certificate.leaders_after)
+        decimal(certificate.replicas_before),
+        decimal(certificate.replicas_after),
+        decimal(certificate.leaders_before),
+        decimal(certificate.leaders_after)
     );
     for unsatisfied in certificate.unsatisfied.iter().take(SHOWN_MAX) {
         println!("not satisfied: {unsatisfied}");

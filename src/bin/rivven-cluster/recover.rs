@@ -8,7 +8,7 @@ use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
 use crate::confirm::is_confirmed;
-use crate::offline::check_whole;
+use crate::offline::check_no_unfinished_work;
 use crate::output::Failure;
 
 /// Make a stopped node the only voter after permanent quorum loss.
@@ -75,7 +75,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     storage.write(&survivor.batch)?;
     // The node records it at its start, too.
     file.note_recovery(&survivor);
-    println!("node {} is now the only voter. {NEXT}", owner.node);
+    println!("node {} is now the only voter. {NEXT_STEPS}", owner.node);
     Ok(())
 }
 
@@ -84,7 +84,7 @@ pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFol
     let credentials = file.credentials()?;
     let owner = Owner { cluster: credentials.identity().cluster.clone(), node: file.settings.node_id };
     let folder = SystemFolder::claim(&file.runnable.data_dir)?;
-    check_whole(&folder)?;
+    check_no_unfinished_work(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
     let storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
     Ok((owner, storage))
@@ -98,18 +98,18 @@ const BEFORE_CONFIRMING: &str = "Before you confirm:
   4. Run `recover` on the chosen node again, and confirm.";
 
 /// Next steps for the operator of a node that is the only voter.
-pub const NEXT: &str = "Start it, and add nodes with new IDs and empty data directories. They get its partitions, and `plan start` spreads the leaders";
+pub const NEXT_STEPS: &str = "Start it, and add nodes with new IDs and empty data directories. They get its partitions, and `plan start` spreads the leaders";
 
 /// Maximum number of partitions that a message names.
 const NAMED_MAX: usize = 20;
 
 /// Lists partitions, up to [`NAMED_MAX`].
-pub fn named(partitions: &[(String, u32)]) -> String {
+pub fn list_partitions(partitions: &[(String, u32)]) -> String {
     let first = partitions.iter().take(NAMED_MAX).map(|(topic, number)| format!("{topic}/{number}"));
-    let named = first.collect::<Vec<_>>().join(", ");
+    let list_partitions = first.collect::<Vec<_>>().join(", ");
     match partitions.len().checked_sub(NAMED_MAX) {
-        Some(more @ 1..) => format!("{named} and {more} more"),
-        Some(0) | None => named,
+        Some(more @ 1..) => format!("{list_partitions} and {more} more"),
+        Some(0) | None => list_partitions,
     }
 }
 
@@ -122,10 +122,13 @@ fn explain_partitions(holdings: &Holdings) {
         missing.len()
     );
     if !partial.is_empty() {
-        println!("LOST: records that only other nodes had, of {}.", named(partial));
+        println!("LOST: records that only other nodes had, of {}.", list_partitions(partial));
     }
     if !missing.is_empty() {
-        println!("LOST: all records of {}. `topic elect` restarts these partitions empty.", named(missing));
+        println!(
+            "LOST: all records of {}. `topic elect` restarts these partitions empty.",
+            list_partitions(missing)
+        );
     }
 }
 

@@ -17,7 +17,7 @@ use rivven_cluster::quic::system_entropy;
 use crate::confirm::is_confirmed;
 use crate::offline::input;
 use crate::output::Failure;
-use crate::recover::{NEXT, explain};
+use crate::recover::{NEXT_STEPS, explain};
 use crate::{file, join, values};
 
 /// Restore a backup as a new single-voter cluster.
@@ -38,7 +38,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
     config: PathBuf,
     /// Directory for the node's configuration file, certificates and data [default: that of --config].
-    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]
+    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::new_path())]
     folder: Option<PathBuf>,
     /// File written by `backup`. `-` is standard input, and needs --yes.
     #[arg(long, value_name = "FILE", requires_if("-", "yes"), required_unless_present = "abandon")]
@@ -47,7 +47,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     /// Address at which other hosts reach this node [default: that of the configuration file, or else of the backup].
-    #[arg(long, value_parser = join::reachable)]
+    #[arg(long, value_parser = join::parse_reachable_address)]
     address: Option<PeerName>,
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
@@ -138,15 +138,15 @@ fn confirm_and_restore(
     config: &Path,
     existing: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
-    let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
+    let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
     let configured = existing.filter(|_| !options.sets_node_up());
     let open = || {
-        let input = BufReader::new(input(from).map_err(|error| at(&error))?);
-        let backup = Backup::read(input).map_err(|error| at(&error))?;
+        let input = BufReader::new(input(from).map_err(|error| input_error(&error))?);
+        let backup = Backup::read(input).map_err(|error| input_error(&error))?;
         backup.check_database()?;
         let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
         match configured {
-            Some(file) => file.adopt_backup(backup).map_err(|error| at(&error)),
+            Some(file) => file.adopt_backup(backup).map_err(|error| input_error(&error)),
             None => Ok::<_, Failure>(backup),
         }
     };
@@ -156,7 +156,7 @@ fn confirm_and_restore(
     let advice = if options.independent { "" } else { ONLY_IF_ALL_ARE_LOST };
     let survivor = backup.survivor()?;
     if from.is_file() && from != Path::new("-") {
-        let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
+        let (recovery, gaps) = open()?.preview().map_err(|error| input_error(&error))?;
         explain(&owner, &recovery, advice)?;
         for gap in gaps.iter() {
             println!("LOST: {gap}");
@@ -170,20 +170,24 @@ fn confirm_and_restore(
     }
     let restored = match configured {
         Some(file) => file.restore_backup(backup),
-        None => folder_of(config)?.restore(backup, &options.of_folder()),
+        None => folder_of(config)?.restore(backup, &options.to_restore_options()),
     };
     let contents = restored.map_err(|error| {
-        let is_of_file = matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
-        if is_of_file { at(&error) } else { error.into() }
+        let is_input_error =
+            matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
+        if is_input_error { input_error(&error) } else { error.into() }
     })?;
-    println!("node {} is restored up to index {}, as the only voter. {NEXT}", owner.node, contents.last);
+    println!(
+        "node {} is restored up to index {}, as the only voter. {NEXT_STEPS}",
+        owner.node, contents.last
+    );
     if configured.is_none() {
         let address = NodeFile::read(config)?.runnable.advertise_address;
         println!(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
             config.display()
         );
-        note_missing_root(config);
+        warn_of_missing_root(config);
     } else if !file::operator(config).with_extension("pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
@@ -192,12 +196,12 @@ fn confirm_and_restore(
     }
     let operator = Revocation::Name(Caller::Operator.into());
     if survivor.policy().is_some_and(|policy| policy.revocations().any(|it| *it == operator)) {
-        note_revoked_operator(config);
+        warn_of_revoked_operator(config);
     }
     Ok(Outcome::Restored)
 }
 
-fn note_revoked_operator(config: &Path) {
+fn warn_of_revoked_operator(config: &Path) {
     match CertificateId::read(&file::operator(config).with_extension("pem")) {
         Ok((_, name)) if name.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {name}.")
@@ -210,7 +214,7 @@ fn note_revoked_operator(config: &Path) {
 }
 
 /// Warns if the restored node trusts nothing but an intermediate CA.
-fn note_missing_root(config: &Path) {
+fn warn_of_missing_root(config: &Path) {
     let authority = config.with_file_name("authority");
     let trust = config.with_file_name("ca.pem");
     let is_copy = std::fs::read(&trust).ok() == std::fs::read(authority.join("ca.pem")).ok();
@@ -251,7 +255,7 @@ impl Options {
         self.authority.is_some() || self.address.is_some() || self.metrics.is_some()
     }
 
-    fn of_folder(&self) -> RestoreOptions {
+    fn to_restore_options(&self) -> RestoreOptions {
         let mut options = RestoreOptions::default();
         options.authority = self.authority.clone();
         options.address = self.address.clone();

@@ -12,7 +12,7 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::events::{print_json, print_text, say, show_times};
+use crate::events::{print_json, print_line, print_text, show_times};
 use crate::join::Unattended;
 use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
@@ -57,30 +57,30 @@ const NEEDS_CORRECTION: u8 = 78;
 /// Reason why the node does not run, or has stopped by itself.
 enum Stop {
     /// Another start can succeed.
-    ForNow(Failure),
+    Transient(Failure),
     /// Another start would fail in the same way.
-    ForGood(Failure),
+    Permanent(Failure),
 }
 
 impl<E: Into<Failure>> From<E> for Stop {
     fn from(error: E) -> Stop {
-        Stop::ForNow(error.into())
+        Stop::Transient(error.into())
     }
 }
 
 impl Stop {
     fn new(error: &impl std::fmt::Display, needs_correction: bool) -> Stop {
         let failure = Failure(error.to_string());
-        if needs_correction { Stop::ForGood(failure) } else { Stop::ForNow(failure) }
+        if needs_correction { Stop::Permanent(failure) } else { Stop::Transient(failure) }
     }
 }
 
 pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
     match run_node(options).await {
         Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(Stop::ForNow(failure)) => Err(failure),
-        Err(Stop::ForGood(failure)) => {
-            LOG.say(format!("error: {failure}\n").into_bytes());
+        Err(Stop::Transient(failure)) => Err(failure),
+        Err(Stop::Permanent(failure)) => {
+            LOG.send(format!("error: {failure}\n").into_bytes());
             Ok(ExitCode::from(NEEDS_CORRECTION))
         }
     }
@@ -88,20 +88,20 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
 
 async fn run_node(options: &Options) -> Result<(), Stop> {
     EVENTS.start(&std::io::stdout())?;
-    let mut stops =
+    let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let asks = signal(SignalKind::user_defined1())?;
+    let flight_requests = signal(SignalKind::user_defined1())?;
     tokio::select! {
         biased;
-        joined = options.unattended.prepare(&options.config) => joined.map_err(Stop::ForGood)?,
-        _ = stops.next() => return Ok(()),
+        joined = options.unattended.prepare(&options.config) => joined.map_err(Stop::Permanent)?,
+        _ = stop_signals.next() => return Ok(()),
     }
-    let mut file = crate::file::read(&options.config).map_err(Stop::ForGood)?;
+    let mut file = crate::file::read(&options.config).map_err(Stop::Permanent)?;
     file.founds = options.found;
-    if let Some(folder) = options.authority.as_ref().filter(|folder| !Authority::exists(folder)) {
+    if let Some(directory) = options.authority.as_ref().filter(|directory| !Authority::exists(directory)) {
         tracing::warn!(
             "{} has no ca.pem and ca.key, so this node signs no joining node until it has",
-            folder.display()
+            directory.display()
         );
     }
     file.authority = options.authority.clone().unwrap_or(file.authority);
@@ -116,16 +116,16 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         biased;
         started = file.start_boxed(Box::new(KeyValue::default()), print) => started,
         // Opening the store can take long, and tolerates a crash at any point.
-        _ = stops.next() => return Ok(()),
+        _ = stop_signals.next() => return Ok(()),
     };
     let node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
-        say(&format!("node {id} listens on {bind}, and advertises {address}"));
+        print_line(&format!("node {id} listens on {bind}, and advertises {address}"));
     }
     let supervisor = Supervisor::connect();
-    supervisor.is_running();
-    tokio::spawn(write_flights(asks, node.recorder().cloned()));
+    supervisor.notify_ready();
+    tokio::spawn(write_flights(flight_requests, node.recorder().cloned()));
     tokio::select! {
         ended = node.stopped() => return match ended {
             // The node was removed on request, so this is no failure.
@@ -134,23 +134,23 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
             Err(error) => Err(error.into()),
         },
         () = supervisor.feed_watchdog() => {}
-        _ = stops.next() => {}
+        _ = stop_signals.next() => {}
     }
-    supervisor.is_stopping();
+    supervisor.notify_stopping();
     tokio::select! {
         biased;
         ended = node.shutdown() => ended?,
-        () = stops.repeated() => return Err(Stop::new(&"a second signal has cut the graceful shutdown short", false)),
+        () = stop_signals.repeated() => return Err(Stop::new(&"a second signal has cut the graceful shutdown short", false)),
     }
     if !options.json {
-        say(&format!("node {id} has stopped"));
+        print_line(&format!("node {id} has stopped"));
     }
     Ok(())
 }
 
 /// Writes the recording to a file on each SIGUSR1. The log reports the result.
-async fn write_flights(mut asks: Signal, recorder: Option<Trigger>) {
-    while asks.recv().await.is_some() {
+async fn write_flights(mut flight_requests: Signal, recorder: Option<Trigger>) {
+    while flight_requests.recv().await.is_some() {
         match &recorder {
             Some(recorder) => drop(recorder.write().await),
             None => {

@@ -61,7 +61,7 @@ pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
         Action::List { selector, json, .. } => {
             let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;
             if *json {
-                print_json(&Vec::from_iter(sessions.iter().map(in_json)))?;
+                print_json(&Vec::from_iter(sessions.iter().map(to_json)))?;
             } else {
                 println!("{:>10}  {:<24} {:>8} {:>8}  state", "session", "owner", "ttl (s)", "left (s)");
                 sessions.iter().for_each(print);
@@ -93,9 +93,9 @@ async fn end(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Res
 fn print(session: &SessionStatus) {
     let owner = session.owner.map_or_else(|| "(unknown)".to_owned(), |owner| owner.to_string());
     let ttl = session.lifetime.as_secs();
-    let left = session.remaining.as_secs();
+    let remaining = session.remaining.as_secs();
     let state = if session.is_ended { "ended" } else { "open" };
-    println!("{:>10}  {owner:<24} {ttl:>8} {left:>8}  {state}", session.id.value());
+    println!("{:>10}  {owner:<24} {ttl:>8} {remaining:>8}  {state}", session.id.value());
     if let Some(description) = &session.description {
         println!("{:12}{}", "", String::from_utf8_lossy(description).escape_debug());
     }
@@ -113,7 +113,7 @@ fn print(session: &SessionStatus) {
     }
 }
 
-fn in_json(session: &SessionStatus) -> Value {
+fn to_json(session: &SessionStatus) -> Value {
     let place = |place: &SessionPlace| json!({ "kind": kind(place), "name": place.name, "waiting": place.is_waiting });
     json!({
         "id": session.id.value(),

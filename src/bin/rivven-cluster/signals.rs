@@ -8,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Duration, Instant};
 
 /// Time within which further signals belong to the same request to stop.
-const SAME_REQUEST: Duration = Duration::from_secs(1);
+const DEBOUNCE_TIME: Duration = Duration::from_secs(1);
 
 /// Signals that this process handles.
 pub struct Signals(Vec<(SignalKind, Signal)>);
@@ -45,12 +45,12 @@ impl Signals {
     /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
     pub async fn repeated(&mut self) {
         let first = Instant::now();
-        while self.next().await == SignalKind::hangup() || first.elapsed() < SAME_REQUEST {}
+        while self.next().await == SignalKind::hangup() || first.elapsed() < DEBOUNCE_TIME {}
     }
 }
 
 /// Makes signals terminate this process if it is PID 1 of a container, which receives only the signals that it handles.
-pub fn end_as_first_process() {
+pub fn handle_signals_as_pid_1() {
     if std::process::id() != 1 {
         return;
     }

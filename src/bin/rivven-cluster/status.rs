@@ -21,7 +21,7 @@ use crate::waiting::announced;
 /// Default of `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Show the status of a running node.
 ///
@@ -40,26 +40,26 @@ pub struct Options {
 }
 
 pub async fn status(options: &Options) -> Result<(), Failure> {
-    let patience = options.target.access.timeout.unwrap_or(TIMEOUT);
-    let Target { client, address, data_dir } = options.target.open(patience).await?;
-    let mut last = "it does not answer".to_owned();
-    let status = timeout(patience, async {
+    let wait_limit = options.target.access.timeout.unwrap_or(TIMEOUT);
+    let Target { client, address, data_dir } = options.target.open(wait_limit).await?;
+    let mut last_error = "it does not answer".to_owned();
+    let status = timeout(wait_limit, async {
         loop {
             match client.status(&address).await {
                 Ok(status) => break status,
-                Err(error) => last = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     });
     let status = announced(&format!("{address} to answer"), status).await;
-    let last = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last);
-    let status =
-        status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", patience.as_secs_f64())))?;
+    let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
+    let status = status
+        .map_err(|_| Failure(format!("tried {address} for {} s: {last_error}", wait_limit.as_secs_f64())))?;
     let machine =
-        timeout(patience, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
+        timeout(wait_limit, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
     let machine = machine.filter(|_| status.raft.is_some());
-    let health = timeout(patience, client.health(&address)).await;
+    let health = timeout(wait_limit, client.health(&address)).await;
     client.close();
     let health = health.map_err(|_| "no answer in time".to_owned());
     let health = health.and_then(|health| health.map_err(|error| error.to_string()));

@@ -27,27 +27,27 @@ impl Supervisor {
         Supervisor(thread.is_ok().then_some(sender))
     }
 
-    fn tell(&self, state: NotifyState<'static>) {
+    fn notify(&self, state: NotifyState<'static>) {
         if let Some(sender) = &self.0 {
             let _ = sender.send(state);
         }
     }
 
     /// Reports that the node runs.
-    pub fn is_running(&self) {
-        self.tell(NotifyState::Ready);
+    pub fn notify_ready(&self) {
+        self.notify(NotifyState::Ready);
     }
 
     /// Reports that the node stops.
-    pub fn is_stopping(&self) {
-        self.tell(NotifyState::Stopping);
+    pub fn notify_stopping(&self) {
+        self.notify(NotifyState::Stopping);
     }
 
     /// Reports that the thread of the node works, as often as `WatchdogSec=` requires. Never returns.
     pub async fn feed_watchdog(&self) {
         let Some(limit) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
         loop {
-            self.tell(NotifyState::Watchdog);
+            self.notify(NotifyState::Watchdog);
             tokio::time::sleep(limit / 2).await;
         }
     }

@@ -56,7 +56,7 @@ pub fn size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a path that is to be created, and warns if it looks like the standard output or the home directory.
-pub fn created() -> impl TypedValueParser<Value = PathBuf> {
+pub fn new_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| {
         if path.as_os_str() == "-" {
             eprintln!("note: `-` is treated as a file name, not as standard output");
@@ -68,7 +68,7 @@ pub fn created() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Warns about a prefix that looks like a pattern.
-pub fn note_pattern(prefix: &OsStr) {
+pub fn warn_of_wildcards(prefix: &OsStr) {
     if prefix.as_encoded_bytes().contains(&b'*') {
         eprintln!(
             "note: `*` in {prefix:?} is an ordinary character; a prefix matches all keys that begin with it"

@@ -25,8 +25,8 @@ pub async fn announced<T>(what: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     tokio::select! {
         biased;
-        done = &mut work => return done,
-        () = pass(NOTICE_AFTER) => eprintln!("waiting for {what}"),
+        result = &mut work => return result,
+        () = sleep_in_steps(NOTICE_AFTER) => eprintln!("waiting for {what}"),
     }
     work.await
 }
@@ -38,10 +38,10 @@ pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) 
     let third = NOTICE_AFTER.min(timeout / 4 * 3) / 3;
     tokio::spawn(async move {
         // Most commands have ended by then, and cost no further request.
-        pass(third).await;
+        sleep_in_steps(third).await;
         let mut read = pin!(client.own_grants());
         let obstacle = async {
-            let mut notice = pin!(pass(third * 2));
+            let mut notice = pin!(sleep_in_steps(third * 2));
             tokio::select! {
                 _ = client.members_of_any_node() => notice.await,
                 () = &mut notice => return format!("a member: none answers at {addresses}"),
@@ -73,7 +73,7 @@ pub fn with_advice(failure: Failure) -> Failure {
 }
 
 /// Sleeps in steps, so that a prompt or a full pipe, which blocks the runtime, does not count as a wait for the cluster.
-async fn pass(time: Duration) {
+async fn sleep_in_steps(time: Duration) {
     const STEPS: u32 = 10;
     for _ in 0..STEPS {
         sleep(time / STEPS).await;

@@ -59,7 +59,7 @@ impl Attackers {
     pub fn start(cluster: &Cluster, attack: Attack) -> Result<Attackers, Failure> {
         let (certificate, key) = cluster.client_files("attacker")?;
         let identity = (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
-        let config = config(&cluster.folder().join("ca.pem"), identity)?;
+        let config = config(&cluster.directory().join("ca.pem"), identity)?;
         let mut tasks = JoinSet::new();
         let actions = Arc::new(AtomicU64::new(0));
         for address in cluster.addresses() {

@@ -324,7 +324,7 @@ async fn measure(
 
 /// Measures the disk that has the data of the nodes.
 async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
-    let directory = cluster.folder().to_owned();
+    let directory = cluster.directory().to_owned();
     tokio::task::spawn_blocking(move || machine::measure_disk(&directory, DISK_PROBE_DURATION)).await?
 }
 

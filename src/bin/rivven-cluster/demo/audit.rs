@@ -23,11 +23,15 @@ pub struct Audited {
     pub unknown_found: usize,
 }
 
-/// Waits until every node has applied the log up to `least`, and up to the highest index that any node had applied at
+/// Waits until every node has applied the log up to `min_index`, and up to the highest index that any node had applied at
 /// the start. Returns that index.
-pub async fn caught_up(operator: &Client, cluster: &Cluster, least: u64) -> Result<LogIndex, Failure> {
+pub async fn wait_until_applied(
+    operator: &Client,
+    cluster: &Cluster,
+    min_index: u64,
+) -> Result<LogIndex, Failure> {
     let target = applied(operator, cluster).await.into_iter().flatten().max();
-    let target = target.map(|target| target.max(LogIndex::new(least)));
+    let target = target.map(|target| target.max(LogIndex::new(min_index)));
     loop {
         let reached = applied(operator, cluster).await.into_iter().all(|index| index >= target);
         if let Some(target) = target.filter(|_| reached) {
@@ -68,24 +72,24 @@ pub async fn audit(
             return Err(lost(&format!("the logs of nodes 1 and {node} differ")));
         }
     }
-    let mut places: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
+    let mut indexes: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
     for entry in log {
         if let Some((_, command)) = entry.command().and_then(|command| command_in(command)) {
-            places.entry(command).or_default().push(entry.at.index.value());
+            indexes.entry(command).or_default().push(entry.at.index.value());
         }
     }
     for (command, index) in &ledger.acknowledged {
-        if places.get(&command[..]) != Some(&vec![*index]) {
-            let found = places.get(&command[..]);
+        if indexes.get(&command[..]) != Some(&vec![*index]) {
+            let found = indexes.get(&command[..]);
             return Err(lost(&format!(
                 "an acknowledged command should be at index {index}, but is at {found:?}"
             )));
         }
     }
-    if ledger.failed.iter().any(|command| places.contains_key(&command[..])) {
+    if ledger.failed.iter().any(|command| indexes.contains_key(&command[..])) {
         return Err(lost("a command that was reported as failed is in the log"));
     }
-    let unknown_found = ledger.unknown.iter().filter(|command| places.contains_key(&command[..])).count();
+    let unknown_found = ledger.unknown.iter().filter(|command| indexes.contains_key(&command[..])).count();
     Ok(Audited { entries: log.len(), unknown_found })
 }
 

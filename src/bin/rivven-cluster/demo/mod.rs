@@ -21,7 +21,7 @@ use rivven_cluster::session::Proposal;
 use tokio::time::{Instant, timeout};
 
 use self::workload::{Ledger, Workload};
-use crate::cluster::{Cluster, Observed};
+use crate::cluster::{Cluster, SoftStateChange};
 use crate::output::{DEBUG_BUILD, Failure};
 
 /// Maximum time for a single step. After that the demo fails.
@@ -68,12 +68,12 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
     if cfg!(debug_assertions) {
         println!("{DEBUG_BUILD}");
     }
-    let more = RAFT.to_owned() + PARTITIONING;
-    let mut cluster = Cluster::start(&std::env::temp_dir(), &more).await?;
+    let extra_config = RAFT.to_owned() + PARTITIONING;
+    let mut cluster = Cluster::start(&std::env::temp_dir(), &extra_config).await?;
     // The processes are stopped even after a failure.
-    let mut result = play(&mut cluster, options).await;
-    if let Some(folder) = &options.flights {
-        result = result.and(keep_flights(&cluster, folder).await);
+    let mut result = run(&mut cluster, options).await;
+    if let Some(directory) = &options.flights {
+        result = result.and(copy_flights(&cluster, directory).await);
     }
     cluster.stop().await;
     result?;
@@ -82,12 +82,12 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
 }
 
 /// Makes each node save its last inputs, and copies the files.
-async fn keep_flights(cluster: &Cluster, folder: &Path) -> Result<(), Failure> {
+async fn copy_flights(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-    std::fs::create_dir_all(folder)?;
+    std::fs::create_dir_all(directory)?;
     for (node, address) in cluster.peer_names() {
         let written = operator.write_flight(&address).await?;
-        let kept = folder.join(format!("node-{node}.flight"));
+        let kept = directory.join(format!("node-{node}.flight"));
         std::fs::copy(&written.path, &kept)?;
         println!("  recorded {} steps of node {node} in {}", written.steps, kept.display());
     }
@@ -101,9 +101,9 @@ struct Failover {
     first_commit: Duration,
 }
 
-async fn play(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
+async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let started = Instant::now();
-    println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.folder().display());
+    println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.directory().display());
     let first = leader_elected(cluster, Term::new(0)).await?;
     println!("node {} leads term {} after {}", first.node, first.term, millis(started.elapsed()));
 
@@ -115,25 +115,26 @@ async fn play(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     within("half of the commands", workload.reaches(options.commands / 2)).await?;
     let failover = kill_leader(cluster, &first, &bar).await?;
     let catch_up = restart(cluster, &operator, first.node).await?;
-    let mut choices = system_entropy()?.stream("demo victims", 0);
+    let mut rng = system_entropy()?.stream("demo victims", 0);
     for round in 1..options.rounds {
         let half = round * options.commands + options.commands / 2;
         within("half of the commands of a round", workload.reaches(half)).await?;
-        let victim = choices.between(1, 4);
+        let victim = rng.between(1, 4);
         cluster.kill(victim).await?;
-        say(&bar, &format!("killed node {victim} with SIGKILL"));
+        print_above(&bar, &format!("killed node {victim} with SIGKILL"));
         restart(cluster, &operator, victim).await?;
     }
     let ledger = within("the rest of the commands", workload.finish()).await??;
     bar.finish_and_clear();
     let acknowledged = ledger.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
-    let until = within("all nodes to agree", audit::caught_up(&operator, cluster, acknowledged)).await??;
+    let until =
+        within("all nodes to agree", audit::wait_until_applied(&operator, cluster, acknowledged)).await??;
     let audited = audit::audit(&operator, cluster, &ledger, until).await?;
     report(&failover, catch_up, &ledger, &audited);
     if options.records > 0 {
         let bar = progress(options.records * options.record_rounds);
         let plan = records::Plan { records: options.records, rounds: options.record_rounds };
-        let audited = records::play(cluster, &plan, &mut choices, &bar).await?;
+        let audited = records::run(cluster, &plan, &mut rng, &bar).await?;
         bar.finish_and_clear();
         report_records(&audited);
     }
@@ -144,7 +145,7 @@ async fn play(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
 async fn restart(cluster: &mut Cluster, operator: &Client, node: u64) -> Result<Duration, Failure> {
     let restarted = Instant::now();
     cluster.restart(node).await?;
-    within("a killed node to catch up", audit::caught_up(operator, cluster, 0)).await??;
+    within("a killed node to catch up", audit::wait_until_applied(operator, cluster, 0)).await??;
     Ok(restarted.elapsed())
 }
 
@@ -156,15 +157,15 @@ async fn kill_leader(
     let prober = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let survivors = cluster.peer_names().into_iter().filter(|(node, _)| *node != leader.node);
     let survivors = survivors.map(|(_, name)| name).collect();
-    cluster.forget_events();
+    cluster.discard_events();
     cluster.kill(leader.node).await?;
     let killed = Instant::now();
-    say(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
+    print_above(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
     let probe = tokio::spawn(first_commit(prober, survivors, leader.term));
     let detected = campaign_begun(cluster).await?;
     let elected = leader_elected(cluster, leader.term).await?;
     let committed = within("a commit after the election", probe).await??;
-    say(bar, &format!("node {} leads term {}", elected.node, elected.term));
+    print_above(bar, &format!("node {} leads term {}", elected.node, elected.term));
     Ok(Failover {
         detection: detected - killed,
         election: elected.at - detected,
@@ -182,9 +183,9 @@ struct Elected {
 async fn leader_elected(cluster: &mut Cluster, after: Term) -> Result<Elected, Failure> {
     within("a leader", async {
         loop {
-            let Observed { node, standing, at } = cluster.next_standing().await?;
-            if standing.role == Role::Leader && standing.term > after {
-                return Ok(Elected { node, term: standing.term, at });
+            let SoftStateChange { node, soft_state, at } = cluster.next_soft_state().await?;
+            if soft_state.role == Role::Leader && soft_state.term > after {
+                return Ok(Elected { node, term: soft_state.term, at });
             }
         }
     })
@@ -194,8 +195,8 @@ async fn leader_elected(cluster: &mut Cluster, after: Term) -> Result<Elected, F
 async fn campaign_begun(cluster: &mut Cluster) -> Result<Instant, Failure> {
     within("a survivor to detect the failure", async {
         loop {
-            let Observed { standing, at, .. } = cluster.next_standing().await?;
-            if matches!(standing.role, Role::PreCandidate | Role::Candidate) {
+            let SoftStateChange { soft_state, at, .. } = cluster.next_soft_state().await?;
+            if matches!(soft_state.role, Role::PreCandidate | Role::Candidate) {
                 return Ok(at);
             }
         }
@@ -220,7 +221,7 @@ async fn first_commit(client: Client, survivors: Vec<PeerName>, old: Term) -> In
 }
 
 /// Prints a line, above the progress bar if it is visible.
-fn say(bar: &ProgressBar, line: &str) {
+fn print_above(bar: &ProgressBar, line: &str) {
     if bar.is_hidden() {
         println!("{line}");
     } else {

@@ -20,7 +20,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 
 use super::audit::lost;
-use super::{CLIENT_TIMEOUT, say, within, within_time};
+use super::{CLIENT_TIMEOUT, print_above, within, within_time};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
@@ -31,15 +31,15 @@ const PARTITIONS: u32 = 6;
 /// Number of callers that produce at the same time. Each sends its next record when the last one is acknowledged.
 const CALLERS: u64 = 96;
 /// Pause of a caller between two records if there are several rounds, so that records are produced in all of them.
-const PACE: Duration = Duration::from_millis(20);
+const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for which a node is paused. It is long enough for other nodes to become leaders.
-const STILL: Duration = Duration::from_secs(5);
+const PAUSE_DURATION: Duration = Duration::from_secs(5);
 /// Time between killing a node and restarting it.
-const DOWN: Duration = Duration::from_millis(500);
+const DOWNTIME: Duration = Duration::from_millis(500);
 /// Time after which the cluster has detected that a node was killed and restarted.
-const NOTICED: Duration = Duration::from_millis(2500);
+const DETECTION_TIME: Duration = Duration::from_millis(2500);
 /// Maximum time for producing, and for checking.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of an audit that found no loss.
 pub struct Audited {
@@ -70,10 +70,10 @@ pub struct Plan {
 }
 
 /// Produces records while nodes are killed and paused, and checks the records on each replica.
-pub async fn play(
+pub async fn run(
     cluster: &mut Cluster,
     plan: &Plan,
-    choices: &mut Stream,
+    rng: &mut Stream,
     bar: &ProgressBar,
 ) -> Result<Audited, Failure> {
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
@@ -97,10 +97,10 @@ pub async fn play(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let leader = partitions.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
-        let victim = leader.ok().filter(|_| round == 0).unwrap_or_else(|| choices.between(1, 4));
-        inject_fault(cluster, victim, round > 0 && choices.chance(1, 2), bar).await?;
-        let back = are_in_sync(&partitions);
-        within_time(PATIENCE, "a node to be in sync again", back).await?;
+        let victim = leader.ok().filter(|_| round == 0).unwrap_or_else(|| rng.between(1, 4));
+        inject_fault(cluster, victim, round > 0 && rng.chance(1, 2), bar).await?;
+        let in_sync = wait_until_in_sync(&partitions);
+        within_time(TIMEOUT, "a node to be in sync again", in_sync).await?;
     }
     let rest = async {
         while let Some(ended) = callers.join_next().await {
@@ -108,41 +108,42 @@ pub async fn play(
         }
         Ok::<(), Failure>(())
     };
-    within_time(PATIENCE, "the rest of the records", rest).await??;
+    within_time(TIMEOUT, "the rest of the records", rest).await??;
     let outcomes = std::mem::take(&mut *lock(&outcomes));
     let audited = audit(cluster, &client, &partitions, outcomes);
-    within_time(PATIENCE, "all replicas to have all records", audited).await?
+    within_time(TIMEOUT, "all replicas to have all records", audited).await?
 }
 
 /// Kills and restarts a node, or pauses it until other nodes lead its partitions.
 async fn inject_fault(
     cluster: &mut Cluster,
     victim: u64,
-    stands_still: bool,
+    should_pause: bool,
     bar: &ProgressBar,
 ) -> Result<(), Failure> {
-    if stands_still {
-        say(bar, &format!("paused node {victim} with SIGSTOP for {} s", STILL.as_secs()));
+    if should_pause {
+        print_above(bar, &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()));
         cluster.pause(victim, true).await?;
-        tokio::time::sleep(STILL).await;
+        tokio::time::sleep(PAUSE_DURATION).await;
         cluster.pause(victim, false).await
     } else {
-        say(bar, &format!("killed node {victim} with SIGKILL"));
+        print_above(bar, &format!("killed node {victim} with SIGKILL"));
         cluster.kill(victim).await?;
-        tokio::time::sleep(DOWN).await;
+        tokio::time::sleep(DOWNTIME).await;
         cluster.restart(victim).await
     }
 }
 
 /// Waits until all nodes are active, and every replica is in sync.
-async fn are_in_sync(partitions: &PartitionManager) {
+async fn wait_until_in_sync(partitions: &PartitionManager) {
     let is_in_sync = |metadata: &Metadata| {
-        let is_whole = |(_, record): (_, &Partition)| record.in_sync.len() == record.replicas.len();
+        let is_fully_replicated =
+            |(_, record): (_, &Partition)| record.in_sync.len() == record.replicas.len();
         metadata.nodes().all(|(_, record)| record.state == NodeState::Active)
-            && metadata.all_partitions().all(is_whole)
+            && metadata.all_partitions().all(is_fully_replicated)
     };
     // The cluster needs some time to detect the latest failure.
-    tokio::time::sleep(NOTICED).await;
+    tokio::time::sleep(DETECTION_TIME).await;
     while !partitions.with_metadata(is_in_sync) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -164,7 +165,7 @@ async fn produce(
             return Ok(());
         }
         if plan.rounds > 1 {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(SEND_INTERVAL).await;
         }
         let began = tokio::time::Instant::now();
         let record = Record { key: None, value: number.to_string().into() };
@@ -173,9 +174,9 @@ async fn produce(
         outcomes.slowest = outcomes.slowest.max(began.elapsed());
         match written {
             Ok(written) => {
-                let place =
+                let offset =
                     written.offset.ok_or_else(|| lost("a record was acknowledged without an offset"))?;
-                outcomes.acknowledged.push((partition, caller, number, place));
+                outcomes.acknowledged.push((partition, caller, number, offset));
             }
             Err(ProduceFailure::Unknown(_)) => outcomes.unknown.push(number),
             Err(error) => return Err(error.into()),
@@ -193,8 +194,9 @@ async fn audit(
 ) -> Result<Audited, Failure> {
     let mut found = SortedMap::new();
     for number in 0..PARTITIONS {
-        let places = outcomes.acknowledged.iter().filter(|(partition, ..)| *partition == number);
-        let end = places.map(|(.., place)| place.plus(1)).max().unwrap_or_default();
+        let records_of_partition =
+            outcomes.acknowledged.iter().filter(|(partition, ..)| *partition == number);
+        let end = records_of_partition.map(|(.., offset)| offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
         for name in cluster.peer_names().values() {
             let id = partitions.route(TOPIC, RouteBy::Partition(number))?.partition;
@@ -203,20 +205,20 @@ async fn audit(
         if logs.iter().any(|log| *log != logs[0]) {
             return Err(lost(&format!("the replicas of partition {number} differ")));
         }
-        for (place, value) in logs.swap_remove(0) {
-            if let Some(before) = found.insert(value, (number, place)) {
+        for (offset, value) in logs.swap_remove(0) {
+            if let Some(before) = found.insert(value, (number, offset)) {
                 return Err(lost(&format!(
-                    "a record is at {before:?}, and again at offset {place} of partition {number}"
+                    "a record is at {before:?}, and again at offset {offset} of partition {number}"
                 )));
             }
         }
     }
     let mut last = SortedMap::new();
-    for (partition, caller, number, place) in &outcomes.acknowledged {
-        if found.get(number.to_string().as_bytes()) != Some(&(*partition, *place)) {
-            return Err(lost(&format!("record {number} is not at offset {place} of partition {partition}")));
+    for (partition, caller, number, offset) in &outcomes.acknowledged {
+        if found.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
+            return Err(lost(&format!("record {number} is not at offset {offset} of partition {partition}")));
         }
-        if last.insert(*caller, *place).is_some_and(|before| before >= *place) {
+        if last.insert(*caller, *offset).is_some_and(|before| before >= *offset) {
             return Err(lost(&format!("record {number} comes before an earlier record of the same caller")));
         }
     }
@@ -239,9 +241,9 @@ async fn read(
 ) -> Result<Vec<(Offset, Vec<u8>)>, Failure> {
     let mut log: Vec<(Offset, Vec<u8>)> = Vec::new();
     loop {
-        let from = log.last().map_or(Offset::default(), |(place, _)| place.plus(1));
+        let from = log.last().map_or(Offset::default(), |(offset, _)| offset.plus(1));
         if from >= end {
-            log.retain(|(place, _)| *place < end);
+            log.retain(|(offset, _)| *offset < end);
             return Ok(log);
         }
         let consume = Consume { from, bytes: 1 << 20, wait: Duration::from_millis(100), from_anybody: true };
@@ -250,7 +252,7 @@ async fn read(
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {
                 for batch in batches {
                     let all = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
-                    log.extend(all.map(|(record, place)| (batch.first.plus(place), record.value.to_vec())));
+                    log.extend(all.map(|(record, offset)| (batch.first.plus(offset), record.value.to_vec())));
                 }
             }
             Ok(Reply::Told(Err(PartitionRequestError::OutOfRange { .. }))) => {

@@ -31,69 +31,72 @@ struct Member {
 
 impl Changes {
     /// Returns what has happened since the last call.
-    pub fn note(&mut self, survey: &Survey, problems: &[Finding]) -> Vec<String> {
+    pub fn update(&mut self, survey: &Survey, problems: &[Finding]) -> Vec<String> {
         let mut events = Vec::new();
         if let Ok(health) = &survey.health {
-            self.note_members(health, &mut events);
-            let now = leadership(health);
-            match self.leadership.replace(now.clone()) {
-                Some(before) if before != now => events.push(now),
+            self.compare_members(health, &mut events);
+            let current = leadership(health);
+            match self.leadership.replace(current.clone()) {
+                Some(before) if before != current => events.push(current),
                 Some(_) => {}
                 None => events.clear(),
             }
         }
         let has_leader = survey.health.as_ref().is_ok_and(|health| health.leader.is_some());
-        self.note_problems(problems, has_leader, &mut events);
+        self.compare_problems(problems, has_leader, &mut events);
         events
     }
 
-    fn note_members(&mut self, health: &ClusterHealth, events: &mut Vec<String>) {
+    fn compare_members(&mut self, health: &ClusterHealth, events: &mut Vec<String>) {
         let mut earlier = std::mem::take(&mut self.members);
         for member in &health.members {
             let node = member.node;
-            let mut now = Member {
+            let mut current = Member {
                 role: role(member.part, false),
                 state: State::of(health, member),
                 boot: member.status.as_ref().map(|status| status.boot),
             };
             match earlier.remove(&node) {
-                None => events.push(format!("node {node} has become a member, as a {}", now.role)),
+                None => events.push(format!("node {node} has become a member, as a {}", current.role)),
                 Some(before) => {
-                    now.boot = now.boot.or(before.boot);
-                    if before.boot.is_some() && before.boot != now.boot {
+                    current.boot = current.boot.or(before.boot);
+                    if before.boot.is_some() && before.boot != current.boot {
                         events.push(format!("node {node} has restarted"));
                     }
-                    if before.role != now.role {
-                        events.push(format!("node {node} has changed from {} to {}", before.role, now.role));
+                    if before.role != current.role {
+                        events.push(format!(
+                            "node {node} has changed from {} to {}",
+                            before.role, current.role
+                        ));
                     }
-                    if before.state != now.state {
-                        events.push(format!("node {node} is {}", now.state.name()));
+                    if before.state != current.state {
+                        events.push(format!("node {node} is {}", current.state.name()));
                     }
                 }
             }
-            self.members.insert(node, now);
+            self.members.insert(node, current);
         }
         events.extend(earlier.keys().map(|node| format!("node {node} is no longer a member")));
     }
 
     /// Without a leader, most problems are invisible, so none counts as ended.
-    fn note_problems(&mut self, problems: &[Finding], has_leader: bool, events: &mut Vec<String>) {
+    fn compare_problems(&mut self, problems: &[Finding], has_leader: bool, events: &mut Vec<String>) {
         let listed = || problems.iter().filter(|problem| !IMPLIED.contains(&problem.kind));
-        let mut now: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
+        let mut current: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
         if let Some(before) = &self.problems {
             for problem in listed().filter(|problem| !before.contains(&(problem.kind, problem.node))) {
                 events.push(format!("{}: {}", problem.kind, problem.message));
             }
             if !has_leader {
-                now.extend(before);
+                current.extend(before);
             }
-            for (kind, node) in before.difference(&now) {
+            for (kind, node) in before.difference(&current) {
                 events.push(match node {
                     Some(node) => format!("{kind} of node {node} has ended"),
                     None => format!("{kind} has ended"),
                 });
             }
         }
-        self.problems = Some(now);
+        self.problems = Some(current);
     }
 }

@@ -33,7 +33,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time limit of `--wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 /// Pause between two rounds of `--wait`.
-const PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Show all nodes, the failures that the cluster tolerates, and its problems.
 ///
@@ -78,17 +78,17 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
         (None, Some(failures)) => Condition::Tolerates(failures),
         (None, None) => Condition::Healthy,
     };
-    let given = options.access.timeout;
+    let timeout = options.access.timeout;
     if options.watch {
-        let surveyor = Surveyor::open(&options.access, given.unwrap_or(WATCH_TIMEOUT))?;
+        let surveyor = Surveyor::open(&options.access, timeout.unwrap_or(WATCH_TIMEOUT))?;
         return watch::watch(surveyor, options.json).await;
     }
     let survey = if options.wait {
-        let limit = given.unwrap_or(WAIT_TIMEOUT);
+        let limit = timeout.unwrap_or(WAIT_TIMEOUT);
         let surveyor = Surveyor::open(&options.access, limit.min(TIMEOUT))?;
         announced(&condition.goal(), wait(surveyor, condition, limit)).await?
     } else {
-        let mut surveyor = Surveyor::open(&options.access, given.unwrap_or(TIMEOUT))?;
+        let mut surveyor = Surveyor::open(&options.access, timeout.unwrap_or(TIMEOUT))?;
         let survey = announced("all members to answer", surveyor.survey()).await?;
         surveyor.close();
         survey
@@ -110,7 +110,7 @@ async fn wait(mut surveyor: Surveyor, condition: Condition, limit: Duration) -> 
     let mut survey = surveyor.survey().await?;
     while condition.check(&survey).is_err() {
         let next = async {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             surveyor.survey().await
         };
         let Ok(next) = timeout_at(deadline, next).await else { break };

@@ -51,12 +51,12 @@ impl Screen {
     ) -> Vec<String> {
         let mut lines = text::overview(survey);
         footer.extend([String::new(), format!("events until {} UTC:", self.time)]);
-        let room = rows.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
+        let rows_for_problems = rows.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
         for (shown, problem) in problems.iter().enumerate() {
             let mut next = text::finding(problem);
-            let left = problems.len() - shown;
-            if shown > 0 && lines.len() + next.len() + usize::from(left > 1) > room {
-                lines.push(format!("{}: see `health`", counted(left, "more finding")));
+            let remaining = problems.len() - shown;
+            if shown > 0 && lines.len() + next.len() + usize::from(remaining > 1) > rows_for_problems {
+                lines.push(format!("{}: see `health`", counted(remaining, "more finding")));
                 break;
             }
             lines.append(&mut next);

@@ -69,9 +69,9 @@ impl Surveyor {
 
     /// Asks all members. Fails only if the cluster denies access.
     pub async fn survey(&mut self) -> Result<Survey, Failure> {
-        let mut health = self.ask().await?;
+        let mut health = self.query().await?;
         if has_missed_a_node(&health) {
-            health = self.ask().await?;
+            health = self.query().await?;
         }
         if let Ok(health) = &health {
             self.addresses = health.members.iter().filter_map(|member| member.address.clone()).collect();
@@ -79,16 +79,16 @@ impl Surveyor {
         Ok(Survey { cluster: self.cluster.clone(), health, now: unix_now(), own_expiry: self.own_expiry })
     }
 
-    async fn ask(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
+    async fn query(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
         let error = match self.client.cluster_health().await {
             Ok(health) => return Ok(Ok(health)),
             Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for address in self.addresses.clone() {
             let client = self.client.clone();
-            asked.spawn(async move {
+            requests.spawn(async move {
                 let status = match client.status(&address).await {
                     Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => Err(reason),
                     result => result.map_err(|error| error.to_string()),
@@ -96,7 +96,7 @@ impl Surveyor {
                 (address, status)
             });
         }
-        let mut addresses = asked.join_all().await;
+        let mut addresses = requests.join_all().await;
         addresses.sort_by(|(one, _), (other, _)| one.cmp(other));
         Ok(Err(Outage { error, addresses }))
     }

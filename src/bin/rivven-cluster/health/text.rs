@@ -16,7 +16,7 @@ const COLUMNS_MIN: usize = 40;
 const TITLES: [&str; 11] =
     ["node", "role", "address", "state", "release", "lag", "leading", "disk", "req/s", "p99", "can stop"];
 /// The column that is cut if the table is too wide, and its least width.
-const ADDRESS: usize = 2;
+const ADDRESS_COLUMN: usize = 2;
 const ADDRESS_WIDTH_MIN: usize = 8;
 /// The columns with numbers.
 const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
@@ -82,7 +82,7 @@ pub fn verdict(survey: &Survey) -> Vec<String> {
         lines.extend(wrap(&text, GAP));
     }
     lines.extend(wrap(&tolerates, GAP));
-    lines.push(format!("healthy: {}", yes(health.is_healthy())));
+    lines.push(format!("healthy: {}", yes_or_no(health.is_healthy())));
     lines
 }
 
@@ -119,7 +119,8 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     let mut widths: [usize; TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let total = widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1);
-    widths[ADDRESS] = widths[ADDRESS].saturating_sub(total.saturating_sub(columns())).max(ADDRESS_WIDTH_MIN);
+    widths[ADDRESS_COLUMN] =
+        widths[ADDRESS_COLUMN].saturating_sub(total.saturating_sub(columns())).max(ADDRESS_WIDTH_MIN);
     let line = |row: &[String; TITLES.len()]| {
         let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
             let cell = cut(cell, width);
@@ -135,7 +136,7 @@ fn table(health: &ClusterHealth) -> Vec<String> {
 }
 
 fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] {
-    let known = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
+    let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
     let vitals = member.vitals();
     let release = match vitals {
         Some(vitals) => Some(printable(&vitals.release)),
@@ -147,13 +148,13 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
         crate::members::role(member.part, health.leader == Some(member.node)).to_owned(),
         printable(member.address.as_ref().map_or("unknown", PeerName::as_str)),
         State::of(health, member).name().to_owned(),
-        known(release),
-        known(member.lag.map(short_number)),
-        known(Placement::of(health, member.node).map(|it| format!("{}/{}", it.leads, it.replicas))),
-        known(vitals.and_then(disk_percent).map(|percent| format!("{percent}%"))),
-        known(vitals.map(|vitals| short_number(vitals.requests_per_second))),
-        known(p99.map(short_time)),
-        yes(member.stop_obstacle.is_none()).to_owned(),
+        or_unknown(release),
+        or_unknown(member.lag.map(short_number)),
+        or_unknown(Placement::of(health, member.node).map(|it| format!("{}/{}", it.leads, it.replicas))),
+        or_unknown(vitals.and_then(disk_percent).map(|percent| format!("{percent}%"))),
+        or_unknown(vitals.map(|vitals| short_number(vitals.requests_per_second))),
+        or_unknown(p99.map(short_time)),
+        yes_or_no(member.stop_obstacle.is_none()).to_owned(),
     ]
 }
 
@@ -180,7 +181,7 @@ fn short_time(time: Duration) -> String {
     }
 }
 
-fn yes(holds: bool) -> &'static str {
+fn yes_or_no(holds: bool) -> &'static str {
     if holds { "yes" } else { "no" }
 }
 

@@ -40,7 +40,7 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
     loop {
         let time = timestamp();
         let problems = problems::find(&survey);
-        let events = changes.note(&survey, &problems);
+        let events = changes.update(&survey, &problems);
         let output = if let Some(screen) = &mut screen {
             screen.add_events(&time, &events);
             screen.draw(&survey, &problems, text::verdict(&survey))
@@ -76,5 +76,5 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
 /// Returns `false` if the output is closed.
 fn write(text: &str) -> bool {
     let mut output = io::stdout().lock();
-    crate::output::note(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
+    crate::output::check_write(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
 }

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 
-use super::json::Coding;
+use super::json::Encoding;
 use crate::output;
 
 /// Exit code if a key or leader does not exist, or if the condition of a transaction does not hold.
@@ -25,10 +25,10 @@ pub(super) struct Format {
 
 impl Format {
     /// Returns how JSON contains the bytes; `None` prints lines of bytes.
-    pub(super) fn coding(&self) -> Option<Coding> {
+    pub(super) fn encoding(&self) -> Option<Encoding> {
         match (self.json, self.base64) {
-            (_, true) => Some(Coding::Base64),
-            (true, false) => Some(Coding::Text),
+            (_, true) => Some(Encoding::Base64),
+            (true, false) => Some(Encoding::Text),
             (false, false) => None,
         }
     }
@@ -44,7 +44,7 @@ pub(super) fn line(fields: &[&[u8]]) -> Vec<u8> {
 /// Prints any bytes at once. Returns false once the reader has closed the pipe.
 pub fn print_bytes(bytes: &[u8]) -> bool {
     let mut out = io::stdout().lock();
-    output::note(out.write_all(bytes).and_then(|()| out.flush()))
+    output::check_write(out.write_all(bytes).and_then(|()| out.flush()))
 }
 
 /// Returns the bytes of an argument.

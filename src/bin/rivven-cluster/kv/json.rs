@@ -28,7 +28,7 @@ pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. All three field
 
 /// How JSON contains bytes.
 #[derive(Clone, Copy)]
-pub enum Coding {
+pub enum Encoding {
     /// As text. What is not UTF-8 is replaced.
     Text,
     /// In Base64, so that any bytes survive.
@@ -84,11 +84,11 @@ impl Document {
     }
 
     /// Returns the transaction for the cluster.
-    pub fn transaction(self, coding: Coding) -> Result<Transaction, Failure> {
+    pub fn transaction(self, encoding: Encoding) -> Result<Transaction, Failure> {
         let mut transaction = Transaction::new();
         for condition in self.conditions {
             let name = condition.key.clone();
-            let (key, tests) = condition.tests(coding)?;
+            let (key, tests) = condition.tests(encoding)?;
             if tests.is_empty() {
                 return Err(Failure(format!(
                     "the condition for key {name:?} has no test: add \"exists\", \"value\" or an index"
@@ -97,7 +97,7 @@ impl Document {
             transaction.conditions.extend(tests.into_iter().map(|test| (key.clone(), test)));
         }
         let operations = |steps: Vec<Step>| -> Result<Vec<Operation>, Failure> {
-            steps.into_iter().map(|step| step.operation(coding)).collect()
+            steps.into_iter().map(|step| step.operation(encoding)).collect()
         };
         transaction.then = operations(self.then)?;
         transaction.otherwise = operations(self.otherwise)?;
@@ -106,8 +106,8 @@ impl Document {
 }
 
 impl Condition {
-    fn tests(self, coding: Coding) -> Result<(Bytes, Vec<Test>), Failure> {
-        let value = self.value.map(|value| coding.decode(value)).transpose()?;
+    fn tests(self, encoding: Encoding) -> Result<(Bytes, Vec<Test>), Failure> {
+        let value = self.value.map(|value| encoding.decode(value)).transpose()?;
         let tests = [
             self.exists.map(|exists| if exists { Test::Present } else { Test::Absent }),
             value.map(Test::Value),
@@ -116,32 +116,32 @@ impl Condition {
             self.unchanged_after.map(Test::UnchangedAfter),
             self.version.map(Test::Version),
         ];
-        Ok((coding.decode(self.key)?, tests.into_iter().flatten().collect()))
+        Ok((encoding.decode(self.key)?, tests.into_iter().flatten().collect()))
     }
 }
 
 impl Step {
-    fn operation(self, coding: Coding) -> Result<Operation, Failure> {
+    fn operation(self, encoding: Encoding) -> Result<Operation, Failure> {
         Ok(match self {
-            Step::Put { key, value } => Operation::put(coding.decode(key)?, coding.decode(value)?),
-            Step::Delete(keys) => Operation::Delete(keys.range(coding)?),
-            Step::Get(keys) => Operation::Scan(Scan::of(keys.range(coding)?)),
+            Step::Put { key, value } => Operation::put(encoding.decode(key)?, encoding.decode(value)?),
+            Step::Delete(keys) => Operation::Delete(keys.range(encoding)?),
+            Step::Get(keys) => Operation::Scan(Scan::of(keys.range(encoding)?)),
         })
     }
 }
 
 impl Keys {
-    fn range(self, coding: Coding) -> Result<Range, Failure> {
+    fn range(self, encoding: Encoding) -> Result<Range, Failure> {
         Ok(match self {
-            Keys::Key(key) => Range::key(coding.decode(key)?),
-            Keys::Prefix(prefix) => Range::prefix(coding.decode(prefix)?),
+            Keys::Key(key) => Range::key(encoding.decode(key)?),
+            Keys::Prefix(prefix) => Range::prefix(encoding.decode(prefix)?),
         })
     }
 }
 
 /// Keys that were read at one index.
 #[derive(Serialize)]
-pub struct Listing {
+pub struct KeyList {
     /// Index at which they were read. A watch can continue there.
     pub at: Option<LogIndex>,
     /// The keys, in order.
@@ -203,18 +203,18 @@ enum Effect {
     Get { keys: Vec<Key>, next: Option<String> },
 }
 
-impl Coding {
+impl Encoding {
     fn encode(self, bytes: &[u8]) -> String {
         match self {
-            Coding::Text => String::from_utf8_lossy(bytes).into_owned(),
-            Coding::Base64 => STANDARD.encode(bytes),
+            Encoding::Text => String::from_utf8_lossy(bytes).into_owned(),
+            Encoding::Base64 => STANDARD.encode(bytes),
         }
     }
 
     fn decode(self, text: String) -> Result<Bytes, Failure> {
         match self {
-            Coding::Text => Ok(text.into()),
-            Coding::Base64 => {
+            Encoding::Text => Ok(text.into()),
+            Encoding::Base64 => {
                 let decoded = STANDARD.decode(&text).map(Bytes::from);
                 decoded.map_err(|error| Failure(format!("{text:?} is not Base64: {error}")))
             }
@@ -273,15 +273,16 @@ impl Coding {
 mod tests {
     use super::*;
 
-    fn problem(json: &str, coding: Coding) -> String {
-        let transaction = Document::parse(json.as_bytes()).and_then(|document| document.transaction(coding));
+    fn problem(json: &str, encoding: Encoding) -> String {
+        let transaction =
+            Document::parse(json.as_bytes()).and_then(|document| document.transaction(encoding));
         transaction.unwrap_err().to_string()
     }
 
     #[test]
     fn the_example_in_the_help_is_a_transaction() {
         let example = &TRANSACTION_HELP[TRANSACTION_HELP.find("  {\n").unwrap()..];
-        let transaction = Document::parse(example.as_bytes()).unwrap().transaction(Coding::Text).unwrap();
+        let transaction = Document::parse(example.as_bytes()).unwrap().transaction(Encoding::Text).unwrap();
         let expected = Transaction::new()
             .when("from", Test::Value("100".into()))
             .when("closed", Test::Absent)
@@ -293,13 +294,13 @@ mod tests {
 
     #[test]
     fn error_names_the_json_path_or_key() {
-        let wrong = problem(r#"{"then": [{"put": {"key": "a", "valeu": "1"}}]}"#, Coding::Text);
+        let wrong = problem(r#"{"then": [{"put": {"key": "a", "valeu": "1"}}]}"#, Encoding::Text);
         assert!(wrong.starts_with("then[0].put") && wrong.contains("`valeu`"), "{wrong}");
-        let wrong = problem(r#"{"conditions": [{"key": "a"}]}"#, Coding::Text);
+        let wrong = problem(r#"{"conditions": [{"key": "a"}]}"#, Encoding::Text);
         assert!(wrong.contains("key \"a\" has no test"), "{wrong}");
-        let wrong = problem(r#"{"then": [{"get": {"key": "a!"}}]}"#, Coding::Base64);
+        let wrong = problem(r#"{"then": [{"get": {"key": "a!"}}]}"#, Encoding::Base64);
         assert!(wrong.contains("\"a!\" is not Base64"), "{wrong}");
-        let wrong = problem("{} {}", Coding::Text);
+        let wrong = problem("{} {}", Encoding::Text);
         assert!(wrong.contains("trailing characters"), "{wrong}");
     }
 }

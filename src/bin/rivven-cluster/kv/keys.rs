@@ -20,7 +20,7 @@ pub(super) enum Keys {
 
 // The arguments as they are typed. A doc comment would become the help text of a command.
 #[derive(Args)]
-struct Typed {
+struct RawKeys {
     /// The key.
     key: Option<OsString>,
     /// Select all keys that start with this prefix.
@@ -44,14 +44,14 @@ impl Keys {
 
     /// Returns the range of a command for which a key is a prefix, too.
     pub(super) fn range_of_prefix(&self) -> Range {
-        crate::values::note_pattern(self.text());
+        crate::values::warn_of_wildcards(self.text());
         Range::prefix(bytes(self.text()))
     }
 }
 
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Keys, clap::Error> {
-        let Typed { key, prefix } = Typed::from_arg_matches(matches)?;
+        let RawKeys { key, prefix } = RawKeys::from_arg_matches(matches)?;
         let missing = |message| clap::Error::raw(ErrorKind::MissingRequiredArgument, message);
         match (key, prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
@@ -73,15 +73,15 @@ impl FromArgMatches for Keys {
 
 impl Args for Keys {
     fn group_id() -> Option<Id> {
-        Typed::group_id()
+        RawKeys::group_id()
     }
 
     fn augment_args(command: Command) -> Command {
-        Typed::augment_args(command)
+        RawKeys::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Typed::augment_args_for_update(command)
+        RawKeys::augment_args_for_update(command)
     }
 }
 

@@ -169,9 +169,9 @@ impl Revision {
 
 pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
     let client = options.action.access().client()?;
-    let done = execute(&client, &options.action).await;
+    let result = execute(&client, &options.action).await;
     client.close();
-    done
+    result
 }
 
 async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> {

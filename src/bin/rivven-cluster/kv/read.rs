@@ -9,7 +9,7 @@ use rivven_cluster::kv::{Entry, Page, Range, Refusal, SCANNED_MAX, Scan};
 use rivven_cluster::quic::{Client, ClientError};
 
 use super::format::{ABSENT, Format, bytes, line, print_bytes};
-use super::json::Listing;
+use super::json::KeyList;
 use crate::output::{Failure, print_json};
 
 pub(super) async fn get(
@@ -28,11 +28,11 @@ pub(super) async fn get(
         return Ok(ExitCode::from(ABSENT));
     };
     let value = &found.1.value[..];
-    match format.coding() {
-        Some(coding) => {
+    match format.encoding() {
+        Some(encoding) => {
             // The history has no versions, and nodes of earlier releases do not count them.
             let version = if at.is_none() { client.version(bytes(key)).await.ok() } else { None };
-            print_json(&coding.key(found).with_version(version))?;
+            print_json(&encoding.key(found).with_version(version))?;
         }
         None if raw => _ = print_bytes(value),
         None => _ = print_bytes(&line(&[value])),
@@ -42,7 +42,7 @@ pub(super) async fn get(
 
 /// Prints keys, and returns how many it has read.
 pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
-    let Some(coding) = format.coding() else {
+    let Some(encoding) = format.encoding() else {
         let mut count = 0;
         while let Some(page) = pages.next().await.map_err(explain)? {
             count += page.entries.len();
@@ -57,10 +57,10 @@ pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format)
         }
         return Ok(count);
     };
-    let mut listing = Listing { at: None, keys: Vec::new() };
+    let mut listing = KeyList { at: None, keys: Vec::new() };
     while let Some(page) = pages.next().await.map_err(explain)? {
         listing.at.get_or_insert(page.at);
-        let key = |entry| if keys_only { coding.key_only(entry) } else { coding.key(entry) };
+        let key = |entry| if keys_only { encoding.key_only(entry) } else { encoding.key(entry) };
         listing.keys.extend(page.entries.iter().map(key));
     }
     print_json(&listing)?;
@@ -74,12 +74,12 @@ pub(super) struct Pages<'a> {
     /// Whether the user has chosen the index. Otherwise the pages continue at a later one if it is compacted.
     is_pinned: bool,
     /// Number of keys that may still be read.
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Pages<'a> {
     pub(super) fn current(client: &'a Client, range: Range) -> Pages<'a> {
-        Pages { client, next: Some(Scan::of(range)), is_pinned: false, left: usize::MAX }
+        Pages { client, next: Some(Scan::of(range)), is_pinned: false, remaining: usize::MAX }
     }
 
     /// Reads at a log index, or else the current keys.
@@ -94,16 +94,16 @@ impl<'a> Pages<'a> {
             drop(client.watch(range.clone(), at).await.map_err(explain)?);
         }
         let first = Scan { at, ..Scan::of(range) };
-        Ok(Pages { client, next: Some(first), is_pinned: at.is_some(), left: usize::MAX })
+        Ok(Pages { client, next: Some(first), is_pinned: at.is_some(), remaining: usize::MAX })
     }
 
     pub(super) fn limited_to(self, keys: usize) -> Pages<'a> {
-        Pages { left: keys, ..self }
+        Pages { remaining: keys, ..self }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
         let Some(scan) = self.next.take() else { return Ok(None) };
-        let scan = Scan { limit: self.left.min(SCANNED_MAX), ..scan };
+        let scan = Scan { limit: self.remaining.min(SCANNED_MAX), ..scan };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) if !self.is_pinned => {
                 eprintln!(
@@ -113,9 +113,9 @@ impl<'a> Pages<'a> {
             }
             page => page?,
         };
-        self.left = self.left.saturating_sub(page.entries.len());
+        self.remaining = self.remaining.saturating_sub(page.entries.len());
         if let Some(next) = page.next.clone()
-            && self.left > 0
+            && self.remaining > 0
         {
             self.next = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next)) });
         }

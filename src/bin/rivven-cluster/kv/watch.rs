@@ -15,7 +15,7 @@ use super::read::Pages;
 use crate::output::Failure;
 
 /// Pause before the watch tries again after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Prints changes until the reader closes the pipe. Retries while the cluster is unavailable.
 ///
@@ -35,7 +35,7 @@ pub(super) async fn watch(
     let mut printed = BTreeSet::new();
     loop {
         let next = if is_behind {
-            read_again(client, &range, &printed).await.map(|(changes, later)| {
+            resync(client, &range, &printed).await.map(|(changes, later)| {
                 watch = later;
                 changes
             })
@@ -56,7 +56,7 @@ pub(super) async fn watch(
                 if reported.replace(error.denial()) != Some(error.denial()) {
                     eprintln!("cannot watch, retrying: {error}");
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -70,9 +70,9 @@ pub(super) async fn watch(
             } else {
                 printed.remove(&change.key);
             }
-            match format.coding() {
-                Some(coding) => {
-                    serde_json::to_writer(&mut lines, &coding.changed(change))?;
+            match format.encoding() {
+                Some(encoding) => {
+                    serde_json::to_writer(&mut lines, &encoding.changed(change))?;
                     lines.push(b'\n');
                 }
                 None => lines.extend(describe(change)),
@@ -86,7 +86,7 @@ pub(super) async fn watch(
 
 /// Returns the current keys of a range as changes, with a deletion for each of the other keys. Also returns a watch for the
 /// changes after that.
-async fn read_again(
+async fn resync(
     client: &Client,
     range: &Range,
     printed: &BTreeSet<Bytes>,
@@ -94,15 +94,15 @@ async fn read_again(
     let mut pages = Pages::current(client, range.clone());
     let mut changes = Vec::new();
     let mut at = LogIndex::default();
-    let mut gone = printed.clone();
+    let mut deleted = printed.clone();
     while let Some(page) = pages.next().await? {
         at = page.at;
         for (key, entry) in page.entries {
-            gone.remove(&key);
+            deleted.remove(&key);
             changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
         }
     }
-    changes.extend(gone.into_iter().map(|key| Change { at, key, before: None, after: None }));
+    changes.extend(deleted.into_iter().map(|key| Change { at, key, before: None, after: None }));
     Ok((changes, client.watch(range.clone(), Some(at)).await?))
 }
 

@@ -18,7 +18,7 @@ use rivven_cluster::wire::FRAME_BYTES_MAX;
 use serde_json::json;
 
 use super::format::{ABSENT, Format, bytes, line, print_bytes};
-use super::json::{Coding, Document};
+use super::json::{Document, Encoding};
 use super::keys::Keys;
 use crate::confirm::Confirmation;
 use crate::output::{Failure, print_json};
@@ -126,9 +126,9 @@ pub(super) async fn transact(
     confirmation: &Confirmation,
     format: &Format,
 ) -> Result<ExitCode, Failure> {
-    let coding = format.coding();
+    let encoding = format.encoding();
     let parsed = Document::parse(&read(file)?)
-        .and_then(|document| document.transaction(coding.unwrap_or(Coding::Text)));
+        .and_then(|document| document.transaction(encoding.unwrap_or(Encoding::Text)));
     let transaction = parsed.map_err(|problem| Failure(format!("{}: {problem}", file.display())))?;
     for operation in transaction.then.iter().chain(&transaction.otherwise) {
         if let Operation::Delete(range) = operation {
@@ -136,8 +136,8 @@ pub(super) async fn transact(
         }
     }
     let done = client.transact(&transaction).await?;
-    match coding {
-        Some(coding) => print_json(&coding.executed(&done)?)?,
+    match encoding {
+        Some(encoding) => print_json(&encoding.executed(&done)?)?,
         None => print(&done),
     }
     Ok(if done.is_met { ExitCode::SUCCESS } else { ExitCode::from(ABSENT) })

@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::processes::{adopt_orphans, below, signal_below};
+use super::processes::{adopt_orphans, descendants, signal_descendants};
 
 /// Environment variable with the fencing token.
 const TOKEN_VARIABLE: &str = "RIVVEN_FENCING_TOKEN";
@@ -24,9 +24,9 @@ const NOT_EXECUTABLE: u8 = 126;
 /// Exit code if a command is not found.
 const NOT_FOUND: u8 = 127;
 /// Exit code after a signal, without the number of the signal.
-const SIGNALLED: i32 = 128;
+const SIGNAL_EXIT_BASE: i32 = 128;
 /// Interval between two attempts to kill processes that may start others meanwhile.
-pub const AGAIN: Duration = Duration::from_millis(20);
+pub const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which processes that do not end are reported. The system cannot end one that waits for a broken disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -42,9 +42,9 @@ impl Running {
         adopt_orphans()?;
         let has_own_group = File::open("/dev/tty").is_err();
         // On Linux, this is the program that runs, even if its file was replaced since.
-        let itself =
+        let executable =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-        let mut guard = Command::new(itself);
+        let mut guard = Command::new(executable);
         guard.arg0("rivven-cluster").args(["guard", "--parent", &getpid().to_string(), "--"]).args(command);
         guard.env(TOKEN_VARIABLE, token.to_string());
         if has_own_group {
@@ -65,8 +65,8 @@ impl Running {
     /// Passes on a signal that this process received.
     pub fn forward(&self, signal: SignalKind) {
         // A terminal sends these to the whole process group. Many programs stop at once when they get them twice.
-        let is_of_terminal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        if self.has_own_group || !is_of_terminal {
+        let is_from_terminal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
+        if self.has_own_group || !is_from_terminal {
             self.send(signal);
         }
     }
@@ -82,12 +82,12 @@ impl Running {
     fn send(&self, signal: SignalKind) {
         let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { return };
         let Some(guard) = self.guard() else { return };
-        if below(guard).is_empty() {
+        if descendants(guard).is_empty() {
             // The guard has not started the command yet. It ends by the signal, and never starts it.
             let _ = Pid::from_raw(guard).map(|guard| kill_process(guard, signal));
             return;
         }
-        let refusing = signal_below(guard, signal);
+        let refusing = signal_descendants(guard, signal);
         if !refusing.is_empty() {
             eprintln!("error: no permission to signal processes {}", list(&refusing));
         }
@@ -99,16 +99,16 @@ impl Running {
         loop {
             // Without its guard, what is left belongs to this process.
             let root = self.guard().unwrap_or(getpid().as_raw_pid());
-            signal_below(root, Signal::KILL);
-            let is_over = timeout(AGAIN, self.guard.wait()).await.is_ok();
-            let left = below(root);
-            if is_over && left.is_empty() {
+            signal_descendants(root, Signal::KILL);
+            let has_guard_exited = timeout(KILL_INTERVAL, self.guard.wait()).await.is_ok();
+            let remaining = descendants(root);
+            if has_guard_exited && remaining.is_empty() {
                 return;
             }
             if began.elapsed() >= KILL_TIMEOUT {
                 return eprintln!(
                     "error: these processes cannot be killed and are still running: {}",
-                    list(&left)
+                    list(&remaining)
                 );
             }
         }
@@ -132,7 +132,7 @@ pub fn exit_code_of_failure(error: &io::Error) -> u8 {
 
 /// Returns the exit code of a program that ends because of a signal.
 pub fn exit_code_of_signal(signal: i32) -> u8 {
-    u8::try_from(SIGNALLED + signal).unwrap_or(u8::MAX)
+    u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX)
 }
 
 fn exit_code(status: ExitStatus) -> u8 {

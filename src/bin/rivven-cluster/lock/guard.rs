@@ -31,16 +31,16 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, wai
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
-use super::PASSED_ON;
-use super::command::{AGAIN, exit_code_of_failure, exit_code_of_signal};
-use super::processes::{adopt_orphans, below, signal_below};
+use super::FORWARDED_SIGNALS;
+use super::command::{KILL_INTERVAL, exit_code_of_failure, exit_code_of_signal};
+use super::processes::{adopt_orphans, descendants, signal_descendants};
 use crate::output::Failure;
 use crate::signals::Signals;
 
 /// Interval between two looks at the parent, for systems that do not report its end.
-const LOOK: Duration = Duration::from_secs(1);
+const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which the guard reports for what it waits.
-const LATE: Duration = Duration::from_secs(2);
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Run the command of `lock`, and wait for all its descendants.
 #[derive(clap::Args)]
@@ -59,7 +59,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     let own_id = getpid().as_raw_pid();
     let parent = Pid::from_raw(options.parent);
     // `lock` passes on what the command has to know. Signals of a terminal reach the command without help.
-    let kinds = [&PASSED_ON[..], &[SignalKind::child()]].concat();
+    let kinds = [&FORWARDED_SIGNALS[..], &[SignalKind::child()]].concat();
     let mut signals = Signals::listen(&kinds)?;
     let (program, arguments) = options.command.split_first().expect("an argument is required");
     let command = match Command::new(program).args(arguments).spawn() {
@@ -82,19 +82,19 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
                 Err(_) => return Ok(ExitCode::from(ended.map_or(u8::MAX, |(code, _)| code))),
             }
         }
-        let is_alone = getppid() != parent;
-        if is_alone {
-            signal_below(own_id, Signal::KILL);
+        let is_orphaned = getppid() != parent;
+        if is_orphaned {
+            signal_descendants(own_id, Signal::KILL);
         }
-        if ended.is_some_and(|(_, at)| at.elapsed() >= LATE) && !is_reported {
+        if ended.is_some_and(|(_, at)| at.elapsed() >= NOTICE_DELAY) && !is_reported {
             is_reported = true;
-            let left: Vec<String> = below(own_id).iter().map(ToString::to_string).collect();
-            let left = left.join(", ");
-            eprintln!("the command has exited, but its child processes still hold the lock: {left}");
+            let remaining: Vec<String> = descendants(own_id).iter().map(ToString::to_string).collect();
+            let remaining = remaining.join(", ");
+            eprintln!("the command has exited, but its child processes still hold the lock: {remaining}");
         }
         tokio::select! {
             _ = signals.next() => {}
-            () = sleep(if is_alone { AGAIN } else { LOOK }) => {}
+            () = sleep(if is_orphaned { KILL_INTERVAL } else { PARENT_POLL_INTERVAL }) => {}
         }
     }
 }

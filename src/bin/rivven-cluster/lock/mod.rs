@@ -10,7 +10,7 @@
 
 mod command;
 mod guard;
-mod place;
+mod holders;
 mod processes;
 
 use std::ffi::OsString;
@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::command::{Running, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
-use self::place::describe;
+use self::holders::describe;
 use crate::access::Access;
 use crate::file::settings;
 use crate::kv::{ABSENT, bytes, print_bytes};
@@ -51,7 +51,7 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
-const PASSED_ON: [SignalKind; 7] = [
+const FORWARDED_SIGNALS: [SignalKind; 7] = [
     SignalKind::hangup(),
     SignalKind::interrupt(),
     SignalKind::quit(),
@@ -96,7 +96,7 @@ pub struct LockOptions {
     #[arg(long, conflicts_with_all = ["shared", "command"])]
     show: bool,
     #[command(flatten)]
-    terms: LeaseOptions,
+    lease_options: LeaseOptions,
     /// Command to run, with its arguments.
     #[arg(last = true, required_unless_present = "show")]
     command: Vec<OsString>,
@@ -119,7 +119,7 @@ pub struct ElectOptions {
     #[arg(long, conflicts_with_all = ["value", "command"])]
     show: bool,
     #[command(flatten)]
-    terms: LeaseOptions,
+    lease_options: LeaseOptions,
     /// Command to run, with its arguments.
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -193,18 +193,18 @@ impl LockKind {
 }
 
 pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
-    let LockOptions { access, name, shared, show, terms, command } = options;
+    let LockOptions { access, name, shared, show, lease_options, command } = options;
     if *show {
-        return place::show(access, name, terms.json).await;
+        return holders::show(access, name, lease_options.json).await;
     }
-    let wish = if *shared { LockKind::SharedLock } else { LockKind::Lock };
-    Ok(exit(hold(access, name, &wish, terms, command).await))
+    let kind = if *shared { LockKind::SharedLock } else { LockKind::Lock };
+    Ok(exit(hold(access, name, &kind, lease_options, command).await))
 }
 
 pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
-    let ElectOptions { access, name, value, show: is_shown, terms, command } = options;
+    let ElectOptions { access, name, value, show: is_shown, lease_options, command } = options;
     if *is_shown {
-        return show(access, name, terms.json).await;
+        return show(access, name, lease_options.json).await;
     }
     let elected = async {
         let value = match value {
@@ -214,7 +214,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
             }
             None => settings(&access.config)?.1.advertise_address.to_string().into(),
         };
-        hold(access, name, &LockKind::Leadership(value), terms, command).await
+        hold(access, name, &LockKind::Leadership(value), lease_options, command).await
     };
     Ok(exit(elected.await))
 }
@@ -249,16 +249,18 @@ async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failu
 async fn hold(
     access: &Access,
     name: &str,
-    wish: &LockKind,
-    terms: &LeaseOptions,
+    kind: &LockKind,
+    lease_options: &LeaseOptions,
     command: &[OsString],
 ) -> Result<u8, Failure> {
-    let mut signals = Signals::listen(&PASSED_ON)?;
+    let mut signals = Signals::listen(&FORWARDED_SIGNALS)?;
     // As for flock(1), a timeout of 0 means not to wait for other holders.
     let client =
         Access { timeout: access.timeout.filter(|time| !time.is_zero()), ..access.clone() }.client()?;
-    let gives_up = terms.wait.or(access.timeout).map(|wait| Instant::now() + wait);
-    let waited = Wait { client: &client, name, wish, terms, command }.turn(gives_up, &mut signals).await?;
+    let deadline = lease_options.wait.or(access.timeout).map(|wait| Instant::now() + wait);
+    let waited = Wait { client: &client, name, kind, lease_options, command }
+        .until_held(deadline, &mut signals)
+        .await?;
     let held = match waited {
         WaitOutcome::Held(held) => held,
         WaitOutcome::Signalled(signal) => {
@@ -267,14 +269,14 @@ async fn hold(
         }
         WaitOutcome::NotFree => {
             client.close();
-            eprintln!("error: {name:?} is not free; `{} {name:?} --show` lists its holders", wish.command());
+            eprintln!("error: {name:?} is not free; `{} {name:?} --show` lists its holders", kind.command());
             return Ok(NOT_FREE);
         }
     };
     let token = held.token();
     let lease = held.lease().clone();
-    terms.report(command, &json!({ "event": "held", "token": token }));
-    if command.is_empty() && !terms.json {
+    lease_options.report(command, &json!({ "event": "held", "token": token }));
+    if command.is_empty() && !lease_options.json {
         println!("{token}");
     }
     let ended = if command.is_empty() {
@@ -283,7 +285,7 @@ async fn hold(
             () = held.lost() => None,
         }
     } else {
-        run(command, &held, terms.ttl, &mut signals).await
+        run(command, &held, lease_options.ttl, &mut signals).await
     };
     let released = match ended {
         None => Ok(Err(ClientError::LeaseLost)),
@@ -291,14 +293,14 @@ async fn hold(
     };
     let code = match (released, ended) {
         (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
-            terms.report(command, &json!({ "event": "lost" }));
+            lease_options.report(command, &json!({ "event": "lost" }));
             eprintln!(
                 "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
             LEASE_LOST
         }
         (Ok(Ok(())), Some(code)) => {
-            terms.report(command, &json!({ "event": "released" }));
+            lease_options.report(command, &json!({ "event": "released" }));
             code
         }
         (Ok(Err(_)) | Err(_), Some(code)) => {
@@ -325,26 +327,30 @@ enum WaitOutcome {
 struct Wait<'a> {
     client: &'a Client,
     name: &'a str,
-    wish: &'a LockKind,
-    terms: &'a LeaseOptions,
+    kind: &'a LockKind,
+    lease_options: &'a LeaseOptions,
     command: &'a [OsString],
 }
 
 impl Wait<'_> {
     /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
-    async fn turn(&self, gives_up: Option<Instant>, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
-        let mut has_reached = false;
-        let mut is_away = false;
+    async fn until_held(
+        &self,
+        deadline: Option<Instant>,
+        signals: &mut Signals,
+    ) -> Result<WaitOutcome, Failure> {
+        let mut has_connected = false;
+        let mut is_outage_reported = false;
         loop {
             let opened = tokio::select! {
-                opened = self.client.lease(self.terms.ttl) => opened,
+                opened = self.client.lease(self.lease_options.ttl) => opened,
                 signal = signals.next() => return Ok(WaitOutcome::Signalled(signal)),
             };
             let failure = match opened {
                 Ok(lease) => {
-                    has_reached = true;
-                    is_away = false;
-                    match self.enter(lease, gives_up, signals).await {
+                    has_connected = true;
+                    is_outage_reported = false;
+                    match self.enter(lease, deadline, signals).await {
                         Ok(waited) => return Ok(waited),
                         Err(error) => error,
                     }
@@ -354,15 +360,15 @@ impl Wait<'_> {
             if matches!(failure, ClientError::LeaseLost | ClientError::SessionExpired) {
                 eprintln!("the lease was lost before {:?} was free: waiting again", self.name);
             } else if let (ClientError::Unavailable(reason) | ClientError::Unknown(reason), true) =
-                (&failure, has_reached)
+                (&failure, has_connected)
             {
-                if !core::mem::replace(&mut is_away, true) {
+                if !core::mem::replace(&mut is_outage_reported, true) {
                     eprintln!("the cluster is unavailable, still waiting for {:?}: {reason}", self.name);
                 }
             } else {
                 return Err(failure.into());
             }
-            if gives_up.is_some_and(|until| until <= Instant::now()) {
+            if deadline.is_some_and(|until| until <= Instant::now()) {
                 return Ok(WaitOutcome::NotFree);
             }
         }
@@ -371,20 +377,21 @@ impl Wait<'_> {
     async fn enter(
         &self,
         lease: Lease,
-        gives_up: Option<Instant>,
+        deadline: Option<Instant>,
         signals: &mut Signals,
     ) -> Result<WaitOutcome, ClientError> {
-        let patience = gives_up.map(|until| until.saturating_duration_since(Instant::now()));
-        let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_timeout(patience));
+        let time_left = deadline.map(|until| until.saturating_duration_since(Instant::now()));
+        let lease_with_timeout =
+            time_left.map_or_else(|| lease.clone(), |time_left| lease.with_timeout(time_left));
         let entered = async {
             describe(&lease, self.command).await;
-            let entered = self.wish.enter(&patient, self.name);
+            let entered = self.kind.enter(&lease_with_timeout, self.name);
             // With a command, a script reads the JSON lines from standard error.
-            if self.terms.json && !self.command.is_empty() {
+            if self.lease_options.json && !self.command.is_empty() {
                 return entered.await;
             }
             let name = self.name;
-            let show = self.wish.command();
+            let show = self.kind.command();
             announced(&format!("the holder of {name:?}; `{show} {name:?} --show` names it"), entered).await
         };
         let waited = tokio::select! {
@@ -399,7 +406,7 @@ impl Wait<'_> {
             signal = signals.next() => WaitOutcome::Signalled(signal),
         };
         // Without an answer in time, the place in the queue ends with the lease.
-        let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.wish.queue().prefix(self.name))).await;
+        let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.kind.queue().prefix(self.name))).await;
         Ok(waited)
     }
 }
@@ -412,8 +419,8 @@ async fn leave(lease: &Lease, queue: String) -> Result<(), ClientError> {
     let session = lease.session();
     // When this is answered, the earlier requests of the session are executed.
     session.transact(&Transaction::new()).await?;
-    let places = session.client().range(Range::prefix(queue)).await?;
-    let own = places.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
+    let entries = session.client().range(Range::prefix(queue)).await?;
+    let own = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
     let removal = own.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
     session.transact(&removal).await?;
     lease.clone().end().await
@@ -447,11 +454,11 @@ async fn run(command: &[OsString], held: &LockGuard, ttl: Duration, signals: &mu
 
 /// Waits until the lease is lost. Returns the time until which the command may still run.
 async fn lost(lease: &Lease, ttl: Duration) -> Instant {
-    let mut ends = Instant::now();
+    let mut expires_at = Instant::now();
     loop {
         let now = Instant::now();
-        ends = lease.remaining().map_or(ends, |remaining| now + remaining);
-        // The lease is renewed less often than this looks, so `ends` is up to date when it is lost.
+        expires_at = lease.remaining().map_or(expires_at, |remaining| now + remaining);
+        // The lease is renewed less often than this looks, so `expires_at` is up to date when it is lost.
         tokio::select! {
             () = lease.lost() => break,
             () = sleep(ttl / 10) => {}
@@ -459,7 +466,7 @@ async fn lost(lease: &Lease, ttl: Duration) -> Instant {
     }
     // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
     let now = Instant::now();
-    if now < ends { now } else { ends + (ttl / 20).min(GRACE_MAX) }
+    if now < expires_at { now } else { expires_at + (ttl / 20).min(GRACE_MAX) }
 }
 
 #[cfg(test)]

@@ -9,21 +9,21 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Process IDs, by the process that has started them.
-type Started = SortedMap<i32, Vec<i32>>;
+type ChildrenByParent = SortedMap<i32, Vec<i32>>;
 
 /// Sends a signal to all processes below `root`. Returns those to which this user may not send it.
-pub fn signal_below(root: i32, signal: Signal) -> Vec<i32> {
+pub fn signal_descendants(root: i32, signal: Signal) -> Vec<i32> {
     let sent = |process: &i32| Pid::from_raw(*process).map(|process| kill_process(process, signal));
-    below(root).into_iter().filter(|process| sent(process) == Some(Err(Errno::PERM))).collect()
+    descendants(root).into_iter().filter(|process| sent(process) == Some(Err(Errno::PERM))).collect()
 }
 
 /// Returns the running processes that `root` has started, and those that these have started.
-pub fn below(root: i32) -> Vec<i32> {
-    let started = if cfg!(target_os = "linux") { of_proc() } else { of_ps() };
+pub fn descendants(root: i32) -> Vec<i32> {
+    let tree = if cfg!(target_os = "linux") { read_proc() } else { read_ps() };
     let mut found = BTreeSet::from([root]);
     let mut next = vec![root];
     while let Some(parent) = next.pop() {
-        let children = started.get(&parent).into_iter().flatten();
+        let children = tree.get(&parent).into_iter().flatten();
         next.extend(children.filter(|process| found.insert(**process)));
     }
     found.remove(&root);
@@ -31,41 +31,41 @@ pub fn below(root: i32) -> Vec<i32> {
 }
 
 /// Reads the running processes of Linux.
-fn of_proc() -> Started {
-    let mut started = Started::new();
-    let folders = fs::read_dir("/proc").into_iter().flatten().flatten();
-    for process in folders.filter_map(|folder| folder.file_name().to_str()?.parse().ok()) {
+fn read_proc() -> ChildrenByParent {
+    let mut tree = ChildrenByParent::new();
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    for process in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
         // A process may end meanwhile.
         let Ok(status) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
         // The name of the program is in parentheses, and can contain any character.
         let after_name = status.rsplit_once(") ").map_or("", |(_, after)| after);
-        note(&mut started, process, after_name);
+        insert_process(&mut tree, process, after_name);
     }
-    started
+    tree
 }
 
 /// Reads the running processes of any Unix.
-fn of_ps() -> Started {
-    let mut started = Started::new();
+fn read_ps() -> ChildrenByParent {
+    let mut tree = ChildrenByParent::new();
     let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
     let listed = listed.map_or(Vec::new(), |listed| listed.stdout);
     for line in String::from_utf8_lossy(&listed).lines() {
         if let Some((process, status)) = line.trim_start().split_once(' ')
             && let Ok(process) = process.parse()
         {
-            note(&mut started, process, status);
+            insert_process(&mut tree, process, status);
         }
     }
-    started
+    tree
 }
 
 /// Notes a process whose status begins with its state and its parent, unless it has ended.
-fn note(started: &mut Started, process: i32, status: &str) {
+fn insert_process(tree: &mut ChildrenByParent, process: i32, status: &str) {
     let mut fields = status.split_whitespace();
     if let (Some(state), Some(Ok(parent))) = (fields.next(), fields.next().map(str::parse))
         && !state.starts_with('Z')
     {
-        started.entry(parent).or_default().push(process);
+        tree.entry(parent).or_default().push(process);
     }
 }
 
@@ -92,12 +92,12 @@ mod tests {
         BufReader::new(shell.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let command = i32::try_from(shell.id()).unwrap();
         let program = line.trim().parse().unwrap();
-        assert_eq!(below(command), [program]);
-        assert!(below(i32::try_from(std::process::id()).unwrap()).contains(&program));
-        for started in [of_proc(), of_ps()] {
-            assert_eq!(started[&command], [program]);
+        assert_eq!(descendants(command), [program]);
+        assert!(descendants(i32::try_from(std::process::id()).unwrap()).contains(&program));
+        for tree in [read_proc(), read_ps()] {
+            assert_eq!(tree[&command], [program]);
         }
-        assert!(signal_below(command, Signal::KILL).is_empty());
+        assert!(signal_descendants(command, Signal::KILL).is_empty());
         shell.wait().unwrap();
     }
 }

@@ -11,7 +11,7 @@ struct Alert {
     /// The alert fires if any of these holds. `JOB` stands for the name of the job.
     conditions: &'static [&'static str],
     /// Time for which a condition must hold.
-    lasts: &'static str,
+    duration: &'static str,
     meaning: &'static str,
     action: &'static str,
 }
@@ -21,7 +21,7 @@ const CRITICAL: &[Alert] = &[
     Alert {
         name: "RivvenNoLeader",
         conditions: &["max by (job) (rivven_has_leader) == 0", "max by (job) (up{job=\"JOB\"}) == 0"],
-        lasts: "30s",
+        duration: "30s",
         meaning: "No node knows a leader, or none runs, so the cluster serves no requests.",
         action: "Start the nodes that `health` reports as down.",
     },
@@ -32,7 +32,7 @@ const CRITICAL: &[Alert] = &[
             "max by (job) (rivven_partitions_leaderless and rivven_has_leader == 1) > 0",
             "max by (job) (rivven_partitions_below_min_in_sync and rivven_has_leader == 1) > 0",
         ],
-        lasts: "1m",
+        duration: "1m",
         meaning: "Some partitions have no leader, or reject writes because their ISR is smaller than `min_in_sync`.",
         action: "Start the nodes that `health` names. If those are lost for good, run `topic elect`.",
     },
@@ -45,14 +45,14 @@ const CRITICAL: &[Alert] = &[
             "rivven_damaged_batches > 0",
             "rivven_problems{kind=~\"disk_hung|database_unreadable\"} > 0",
         ],
-        lasts: "30s",
+        duration: "30s",
         meaning: "The node's disk hangs, cannot be read, or has returned damaged data within the last hour.",
         action: "Check the disk, and replace it if this recurs. `health` shows whether the damage is repaired.",
     },
     Alert {
         name: "RivvenDiskFull",
         conditions: &["rivven_disk_full == 1"],
-        lasts: "0s",
+        duration: "0s",
         meaning: "The disk is full, so the node accepts only deletions.",
         action: "Free some space, or delete topics or keys.",
     },
@@ -63,7 +63,7 @@ const CRITICAL: &[Alert] = &[
              (changes(rivven_certificate_expires_timestamp_seconds[6h]) > 0 and \
              rivven_certificate_expires_timestamp_seconds - time() > \
              max_over_time((rivven_certificate_expires_timestamp_seconds - time())[6h:1m]) / 4)"],
-        lasts: "0s",
+        duration: "0s",
         meaning: "The certificate of the node or its CA expires within six hours, and its renewal is due. After that, peers reject the node.",
         action: "Replace the certificate files. The node reloads them without a restart.",
     },
@@ -74,7 +74,7 @@ const CRITICAL: &[Alert] = &[
             "increase(rivven_alarms_total[15m]) > 0",
             "rivven_alarms_total > 0 and rivven_uptime_seconds < 900",
         ],
-        lasts: "0s",
+        duration: "0s",
         meaning: "A member has lost acknowledged entries.",
         action: "Find the disk that reverted to an older state. `health` and the node's log name the member.",
     },
@@ -85,21 +85,21 @@ const CRITICAL: &[Alert] = &[
             "rivven_duplicate_ids_total > 0 and rivven_uptime_seconds < 900",
             "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
         ],
-        lasts: "30s",
+        duration: "30s",
         meaning: "Two processes have the same node ID, or a second cluster with this name and CA runs.",
         action: "Stop the process or the cluster that you do not want, immediately. The node's log names it.",
     },
     Alert {
         name: "RivvenStateMachineFaulty",
         conditions: &["rivven_diverged == 1", "rivven_state_unreadable == 1"],
-        lasts: "0s",
+        duration: "0s",
         meaning: "The node's state machine has diverged from the others, or cannot decode its own state.",
         action: "Stop any rollout, and fix the state machine. `health` and the node's log have the details.",
     },
     Alert {
         name: "RivvenStateNearLimit",
         conditions: &["rivven_state_near_limit == 1"],
-        lasts: "0s",
+        duration: "0s",
         meaning: "The state has reached three quarters of the size above which no node can catch up from a snapshot.",
         action: "Raise `limits.snapshot_state_bytes_max` on all nodes, or delete data.",
     },
@@ -114,7 +114,7 @@ const WARNINGS: &[Alert] = &[
              sum by (job) (rivven_is_member) >= max by (job) (rivven_voters + rivven_learners)",
             "rivven_problems{kind=\"suspended\"} > 0",
         ],
-        lasts: "1m",
+        duration: "1m",
         meaning: "Prometheus cannot scrape a member, or one is suspended because of a damaged disk.",
         action: "Start the node that `health` names, or replace it. After exit code 78, first fix the cause in its log.",
     },
@@ -127,7 +127,7 @@ const WARNINGS: &[Alert] = &[
             "max by (job) (rivven_address_conflicts) > 0",
             "max by (job, instance) (rivven_problems{kind=~\"unreachable|unanswered|gossip_blocked\"}) > 0",
         ],
-        lasts: "2m",
+        duration: "2m",
         meaning: "The node cannot connect to a member, gossip with it, or join its cluster, or it finds a test system at the address of a peer.",
         action: "Check the firewall and the addresses. `health` names the nodes and the direction.",
     },
@@ -136,14 +136,14 @@ const WARNINGS: &[Alert] = &[
         conditions: &[
             "rivven_problems{kind=~\"follower_behind|not_ready|no_room_for_state|quorum_awaits_state\"} > 0",
         ],
-        lasts: "5m",
+        duration: "5m",
         meaning: "A node stays behind the leader, or is unready for another reason.",
         action: "`health` names the node and the reason.",
     },
     Alert {
         name: "RivvenPartitionsUnderReplicated",
         conditions: &["max by (job) (rivven_partitions_under_replicated) > 0"],
-        lasts: "5m",
+        duration: "5m",
         meaning: "Some partitions have replicas outside the ISR, have fewer than their topics ask for, or span too few racks.",
         action: "Run `health` and `plan show`. Start the nodes that are down, replace them, or add nodes or space.",
     },
@@ -153,14 +153,14 @@ const WARNINGS: &[Alert] = &[
             "rivven_problems{kind=\"disk_slow\"} > 0",
             "rate(rivven_messages_stalled_total[5m]) > 0",
         ],
-        lasts: "1m",
+        duration: "1m",
         meaning: "The node's disk cannot keep up with its writes.",
         action: "Check the disk, and look for other processes that use it.",
     },
     Alert {
         name: "RivvenStateMachineBehind",
         conditions: &["rivven_apply_lag_seconds > 5"],
-        lasts: "1m",
+        duration: "1m",
         meaning: "Committed commands wait for the node's state machine.",
         action: "Look for a slow or hanging `apply` or `query`, and run long queries on a frozen copy.",
     },
@@ -169,7 +169,7 @@ const WARNINGS: &[Alert] = &[
         conditions: &[
             "sum by (job) (increase(rivven_failovers_total[15m]) + increase(rivven_resignations_total[15m])) > 5",
         ],
-        lasts: "0s",
+        duration: "0s",
         meaning: "The leader has changed more than five times in 15 minutes, apart from transfers and graceful shutdowns.",
         action: "Look for overloaded or stalling nodes, and for packet loss.",
     },
@@ -180,15 +180,15 @@ const WARNINGS: &[Alert] = &[
              increase(rivven_certificates_renewed_total[7d]) == 0",
             "rivven_certificates_invalid == 1",
         ],
-        lasts: "5m",
+        duration: "5m",
         meaning: "The node cannot load its new certificate files, or its certificate expires within seven days and was not renewed in the last seven.",
         action: "Replace the certificate files, and run `check`. The node reloads them without a restart.",
     },
     Alert {
         name: "RivvenPeersTurnedAway",
-        // The window is shorter than `lasts`, so that one burst, as during a replacement, raises nothing.
+        // The window is shorter than `duration`, so that one burst, as during a replacement, raises nothing.
         conditions: &["rate(rivven_turned_away_total{reason!~\"full|crowd\"}[2m]) > 0.1"],
-        lasts: "5m",
+        duration: "5m",
         meaning: "The node rejects connections.",
         action: "The node's log names the addresses and the reasons. A common cause is a client with an old certificate.",
     },
@@ -199,14 +199,14 @@ const WARNINGS: &[Alert] = &[
             "rate(rivven_turned_away_total{reason=~\"full|crowd\"}[2m]) > 0",
             "rivven_member_health >= 4",
         ],
-        lasts: "5m",
+        duration: "5m",
         meaning: "The node has reached one of its `limits`, or is slow to answer gossip probes.",
         action: "Send fewer concurrent requests, raise the limit, or give the node more CPU time.",
     },
     Alert {
         name: "RivvenOutputBlocked",
         conditions: &["increase(rivven_lines_dropped_total[15m]) > 0"],
-        lasts: "0s",
+        duration: "0s",
         meaning: "Log lines or events were dropped because the node's output is not read fast enough.",
         action: "Check the service that collects the log.",
     },
@@ -217,12 +217,12 @@ pub fn rules(job: &str) -> String {
     let quoted = |text: &str| Value::from(text).to_string();
     let mut text = "groups:\n  - name: rivven\n    rules:\n".to_owned();
     for (severity, alerts) in [("critical", CRITICAL), ("warning", WARNINGS)] {
-        for Alert { name, conditions, lasts, meaning, action } in alerts {
+        for Alert { name, conditions, duration, meaning, action } in alerts {
             // `or` has the lowest precedence, so the conditions need no parentheses.
             let condition = conditions.join(" or ").replace("\"JOB\"", &quoted(job));
             let _ = write!(
                 text,
-                "      - alert: {name}\n        expr: {}\n        for: {lasts}\n        labels: {{ severity: {severity} }}\n        \
+                "      - alert: {name}\n        expr: {}\n        for: {duration}\n        labels: {{ severity: {severity} }}\n        \
                  annotations:\n          summary: {}\n          description: {}\n",
                 quoted(&condition),
                 quoted(meaning),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const COLUMNS: usize = 24;
 /// Height of a graph, and of a single figure, in rows of the dashboard.
 const GRAPH_HEIGHT: usize = 7;
-const FIGURE_HEIGHT: usize = 4;
+const STAT_HEIGHT: usize = 4;
 /// The labels by which the series of a metric can differ.
 const LEGEND: &str = "{{instance}} {{state}}{{reason}}{{kind}}{{result}}";
 
@@ -17,26 +17,26 @@ struct Panel {
     query: String,
     unit: &'static str,
     /// Whether it shows the latest value instead of a graph.
-    is_figure: bool,
+    is_stat: bool,
 }
 
 pub fn dashboard() -> Value {
     let mut y = 0;
-    let mut panels = lay_out(&figures(), 4, FIGURE_HEIGHT, &mut y);
+    let mut panels = lay_out(&stats(), 4, STAT_HEIGHT, &mut y);
     panels.extend(lay_out(&graphs(), 3, GRAPH_HEIGHT, &mut y));
     let mut metrics = meter::list();
     metrics.retain(|metric| !metric.meaning.starts_with("former name"));
     for section in metrics.chunk_by(|one, other| one.section == other.section) {
-        let at = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
+        let position = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
         y += 1;
-        let inside: Vec<Panel> = section.iter().map(panel_of).collect();
-        let inside = lay_out(&inside, 4, GRAPH_HEIGHT, &mut y.clone());
+        let children: Vec<Panel> = section.iter().map(panel_of).collect();
+        let children = lay_out(&children, 4, GRAPH_HEIGHT, &mut y.clone());
         let title = section[0].section;
         panels.push(
-            json!({ "type": "row", "title": title, "gridPos": at, "collapsed": true, "panels": inside }),
+            json!({ "type": "row", "title": title, "gridPos": position, "collapsed": true, "panels": children }),
         );
     }
-    number(&mut panels, &mut 0);
+    assign_ids(&mut panels, &mut 0);
     json!({
         "title": "Rivven cluster",
         "uid": "rivven-cluster",
@@ -55,24 +55,24 @@ pub fn dashboard() -> Value {
 }
 
 /// Returns the first row of the overview.
-fn figures() -> [Panel; 4] {
-    let figure = |title: &str, description: &str, query: &str| Panel {
+fn stats() -> [Panel; 4] {
+    let stat = |title: &str, description: &str, query: &str| Panel {
         title: title.to_owned(),
         description: description.to_owned(),
         // Without a running node, the figure must not keep its last value.
         query: format!("{} or vector(0)", query.replace("JOB", "{job=\"$job\"}")),
         unit: "none",
-        is_figure: true,
+        is_stat: true,
     };
     [
-        figure("leaders", "nodes that lead the cluster; expect 1", "sum(rivven_is_leaderJOB)"),
-        figure("ready nodes", "expect all, except during a restart", "sum(rivven_readyJOB)"),
-        figure(
+        stat("leaders", "nodes that lead the cluster; expect 1", "sum(rivven_is_leaderJOB)"),
+        stat("ready nodes", "expect all, except during a restart", "sum(rivven_readyJOB)"),
+        stat(
             "problems",
             "lasting problems that the nodes report; `health` explains them",
             "sum(rivven_problemsJOB)",
         ),
-        figure(
+        stat(
             "degraded partitions",
             "partitions that have no leader or are under-replicated; expect 0, except during a restart or a move",
             "max(rivven_partitions_leaderlessJOB) + sum(rivven_partitions_under_replicatedJOB)",
@@ -87,7 +87,7 @@ fn graphs() -> Vec<Panel> {
         description: description.to_owned(),
         query,
         unit,
-        is_figure: false,
+        is_stat: false,
     };
     let rate = |name: &str| format!("rate({name}{{job=\"$job\"}}[$__rate_interval])");
     let counts =
@@ -128,7 +128,7 @@ fn panel_of(metric: &Metric) -> Panel {
     } else {
         (selected, if has_bytes { "bytes" } else { "short" })
     };
-    Panel { title, description: meaning.to_owned(), query, unit, is_figure: is_date }
+    Panel { title, description: meaning.to_owned(), query, unit, is_stat: is_date }
 }
 
 fn title_of(metric: &Metric) -> String {
@@ -155,27 +155,27 @@ fn lay_out(panels: &[Panel], per_row: usize, height: usize, y: &mut usize) -> Ve
 }
 
 /// Gives each panel an ID, also inside of rows.
-fn number(panels: &mut [Value], last: &mut u64) {
+fn assign_ids(panels: &mut [Value], last: &mut u64) {
     for panel in panels {
         *last += 1;
         panel["id"] = Value::from(*last);
-        if let Some(Value::Array(inside)) = panel.get_mut("panels") {
-            number(inside, last);
+        if let Some(Value::Array(children)) = panel.get_mut("panels") {
+            assign_ids(children, last);
         }
     }
 }
 
 impl Panel {
-    fn to_json(&self, at: &Value) -> Value {
+    fn to_json(&self, position: &Value) -> Value {
         let datasource = json!({ "type": "prometheus", "uid": "${datasource}" });
         // Grafana would color a figure green, whatever it means.
-        let options = if self.is_figure { json!({ "colorMode": "none" }) } else { json!({}) };
+        let options = if self.is_stat { json!({ "colorMode": "none" }) } else { json!({}) };
         json!({
-            "type": if self.is_figure { "stat" } else { "timeseries" },
+            "type": if self.is_stat { "stat" } else { "timeseries" },
             "title": self.title,
             "description": self.description,
             "datasource": datasource,
-            "gridPos": at,
+            "gridPos": position,
             "options": options,
             "fieldConfig": { "defaults": { "unit": self.unit }, "overrides": [] },
             "targets": [{ "refId": "A", "datasource": datasource, "expr": self.query, "legendFormat": LEGEND }]

@@ -11,7 +11,7 @@ use crate::output::{Failure, print_json};
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
-    what: Artifact,
+    artifact: Artifact,
 }
 
 #[derive(clap::Subcommand)]
@@ -27,7 +27,7 @@ enum Artifact {
 }
 
 pub fn monitoring(options: &Options) -> Result<(), Failure> {
-    match &options.what {
+    match &options.artifact {
         Artifact::Alerts { job } => print!("{}", alerts::rules(job)),
         Artifact::Dashboard => print_json(&dashboard::dashboard())?,
     }

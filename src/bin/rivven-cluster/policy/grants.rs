@@ -55,18 +55,18 @@ impl GrantOptions {
     }
 
     /// Warns of each argument that matches nothing or everything.
-    pub fn note_slips(&self) {
-        for slip in self.arguments().filter_map(slip) {
-            eprintln!("note: {slip}");
+    pub fn warn_of_mistakes(&self) {
+        for mistake in self.arguments().filter_map(likely_mistake) {
+            eprintln!("note: {mistake}");
         }
     }
 }
 
-fn slip(grants: &[Grant]) -> Option<String> {
+fn likely_mistake(grants: &[Grant]) -> Option<String> {
     let Grant { resource, prefix: name, is_exact, .. } = grants.first()?;
     let resource = if *resource == Resource::Produce { Resource::Topic } else { *resource };
     let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
-    let is_of_topics =
+    let names_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
     let is_quote = |letter: char| "\"'“”‘’".contains(letter);
     let problem = if name.is_empty() && *is_exact {
@@ -83,7 +83,7 @@ fn slip(grants: &[Grant]) -> Option<String> {
         "has white space at an end or an invisible character, and probably matches nothing"
     } else if name.starts_with(is_quote) || name.starts_with(['$', '=', ':']) || name.contains("${") {
         "has a stray quote, separator or variable, and probably matches nothing"
-    } else if is_of_topics && !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    } else if names_topics && !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
     } else if *is_exact && name.ends_with('/') {
@@ -95,7 +95,7 @@ fn slip(grants: &[Grant]) -> Option<String> {
 }
 
 /// Describes the grants of a caller, which has `None` if it is unrestricted.
-pub fn listed(grants: Option<&[Grant]>) -> String {
+pub fn describe_grants(grants: Option<&[Grant]>) -> String {
     match grants {
         None => "full access".to_owned(),
         Some([]) => "nothing".to_owned(),
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn grant_that_matches_nothing_or_everything_gets_a_note() {
-        let has_note = |text| slip(&parse(Access::Write, text).unwrap().0).is_some();
+        let has_note = |text| likely_mistake(&parse(Access::Write, text).unwrap().0).is_some();
         for text in [
             "key:",
             "key=",
@@ -130,7 +130,9 @@ mod tests {
             assert!(!has_note(text), "{text}");
         }
         assert!(
-            slip(&parse_produce("topic=a/b").unwrap().0).unwrap().starts_with("topic=\"a/b\" can match no")
+            likely_mistake(&parse_produce("topic=a/b").unwrap().0)
+                .unwrap()
+                .starts_with("topic=\"a/b\" can match no")
         );
     }
 }

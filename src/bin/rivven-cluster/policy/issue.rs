@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Authority, Credentials};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::grants::listed;
+use super::grants::describe_grants;
 use crate::access::{Access, Cluster};
 use crate::certs::is_world_readable;
 use crate::output::Failure;
@@ -29,7 +29,7 @@ pub struct Issuance {
     #[arg(long, default_value = "90d", value_parser = values::certificate_ttl, value_name = "TIME")]
     ttl: u64,
     /// File to write or replace. The default is the name with the extension `.pem`.
-    #[arg(long, value_name = "FILE", value_parser = values::created())]
+    #[arg(long, value_name = "FILE", value_parser = values::new_path())]
     out: Option<PathBuf>,
     /// Directory that contains ca.pem and ca.key. The default is that of the node.
     #[arg(long, value_name = "DIR")]
@@ -52,23 +52,23 @@ impl Issuance {
         let expires = SystemTime::now() + Duration::from_secs(self.ttl);
         let credentials = self.issue(access, &cluster, expires)?;
         let is_printed = self.out.as_deref().is_some_and(is_standard_output);
-        let say = |line: String| if is_printed { eprintln!("{line}") } else { println!("{line}") };
+        let print_line = |line: String| if is_printed { eprintln!("{line}") } else { println!("{line}") };
         let (path, previous) = match name.role() {
             Caller::Node(_) => self.write_for_node(&cluster, &credentials)?,
             Caller::Client | Caller::Operator => self.write_file(&cluster, &credentials)?,
         };
-        say(format!("created {} for {name}; keep it secret", path.display()));
+        print_line(format!("created {} for {name}; keep it secret", path.display()));
         if let Some(id) = credentials.sender().certificate {
-            say(format!("certificate  {id}"));
+            print_line(format!("certificate  {id}"));
         }
         let until = date(credentials.expires());
         if let Some(until) = until.and_then(|until| until.format(&Rfc3339).ok()) {
-            say(format!("expires      {until}"));
+            print_line(format!("expires      {until}"));
         }
         if let Some(id) = previous.id {
-            say(format!("replaces     {id}, which works until it expires or is revoked"));
+            print_line(format!("replaces     {id}, which works until it expires or is revoked"));
         }
-        say(format!("access       {}", describe_access(&cluster, &credentials).await));
+        print_line(format!("access       {}", describe_access(&cluster, &credentials).await));
         if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
@@ -89,21 +89,24 @@ impl Issuance {
     }
 
     fn issue(&self, access: &Access, cluster: &Cluster, expires: SystemTime) -> Result<Credentials, Failure> {
-        let own =
-            cluster.node.as_ref().map(|node| &node.authority).filter(|folder| Authority::exists(folder));
-        let folder = self.authority.as_ref().or(own).ok_or_else(|| {
+        let own = cluster
+            .node
+            .as_ref()
+            .map(|node| &node.authority)
+            .filter(|directory| Authority::exists(directory));
+        let directory = self.authority.as_ref().or(own).ok_or_else(|| {
             Failure(
                 "this host has no CA key; pass the directory with ca.pem and ca.key as --authority"
                     .to_owned(),
             )
         })?;
         let cluster_name = cluster.credentials.identity().cluster.clone();
-        let credentials = Authority::read(folder)?.issue_named(self.name, cluster_name, expires)?;
+        let credentials = Authority::read(directory)?.issue_named(self.name, cluster_name, expires)?;
         credentials.trusted_by(&cluster.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
                 access.config.display(),
-                folder.display()
+                directory.display()
             ))
         })
     }
@@ -200,7 +203,7 @@ async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String
     client.close();
     match grants {
         Ok(None) => unrestricted.to_owned(),
-        Ok(grants) => listed(grants.as_deref()),
+        Ok(grants) => describe_grants(grants.as_deref()),
         Err(error) if error.denial().is_some() => {
             eprintln!("note: the cluster does not accept this certificate now: {error}");
             "none".to_owned()

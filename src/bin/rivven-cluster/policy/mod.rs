@@ -13,7 +13,7 @@ use rivven_cluster::quic::Client;
 use rivven_cluster::sorted_map::SortedMap;
 use serde_json::json;
 
-use self::grants::{GrantOptions, listed};
+use self::grants::{GrantOptions, describe_grants};
 use self::issue::Issuance;
 use crate::access::Access;
 use crate::output::{Failure, print_json};
@@ -161,12 +161,12 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
     };
     match action {
         Action::Restrict { name, grants, .. } => {
-            grants.note_slips();
+            grants.warn_of_mistakes();
             client.restrict(*name, grants.all()).await?;
             report(&client, name).await?;
         }
         Action::Grant { edit: Edit { name, grants }, .. } => {
-            grants.note_slips();
+            grants.warn_of_mistakes();
             client.grant(*name, grants.all()).await?;
             report(&client, name).await?;
         }
@@ -179,7 +179,7 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
             let revocation = target.revocation()?;
             client.revoke(revocation).await?;
             println!("revoked {revocation}");
-            note_unseen(&client, revocation).await;
+            warn_if_unseen(&client, revocation).await;
         }
         Action::Reinstate { target, .. } => {
             let revocation = target.revocation()?;
@@ -207,7 +207,7 @@ async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
             &json!({ "name": principal.to_string(), "certificate": certificate, "grants": grants }),
         );
     }
-    println!("{principal}: {}", listed(grants.as_deref()));
+    println!("{principal}: {}", describe_grants(grants.as_deref()));
     Ok(())
 }
 
@@ -220,15 +220,17 @@ async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), F
         && let Some(missing) =
             grants.arguments().find(|argument| !argument.iter().any(|it| held.contains(it)))
     {
-        let missing = listed(Some(missing));
-        let held = listed(Some(held));
+        let missing = describe_grants(Some(missing));
+        let held = describe_grants(Some(held));
         return Err(Failure(format!("{name} has no grant {missing}, so nothing was changed; it has {held}")));
     }
     client.withdraw(*name, grants.all()).await?;
     let policy = report(client, name).await?;
     let is_covered = |grant: &Grant| {
-        let left = policy.grants_of(name).map(|left| Permissions::new(name, left));
-        left.is_none_or(|left| left.require_name(grant.access, grant.resource, &grant.prefix).is_ok())
+        let remaining = policy.grants_of(name).map(|remaining| Permissions::new(name, remaining));
+        remaining.is_none_or(|remaining| {
+            remaining.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
+        })
     };
     for grant in grants.all().into_iter().filter(is_covered) {
         let action = if grant.resource == Resource::Produce {
@@ -244,16 +246,16 @@ async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), F
 /// Prints the access that a client has now, and returns the policy.
 async fn report(client: &Client, name: &Principal) -> Result<Policy, Failure> {
     let policy = client.policy().await?;
-    println!("{name}: {}", listed(policy.grants_of(name)));
+    println!("{name}: {}", describe_grants(policy.grants_of(name)));
     if let Err(denial) = policy.check_revocations(&Sender::new(*name, None)) {
         eprintln!("note: {denial}");
     }
-    note_unseen(client, Revocation::Name(*name)).await;
+    warn_if_unseen(client, Revocation::Name(*name)).await;
     Ok(policy)
 }
 
 /// Warns of a name or an ID that may be a mistake, which would leave the intended caller with its access.
-async fn note_unseen(client: &Client, subject: Revocation) {
+async fn warn_if_unseen(client: &Client, subject: Revocation) {
     let is_role =
         [Caller::Client, Caller::Operator].iter().any(|role| subject == Revocation::Name((*role).into()));
     if is_role {
@@ -292,10 +294,10 @@ fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
         );
     }
     for (name, grants) in policy.clients() {
-        println!("{name}: {}", listed(Some(grants)));
+        println!("{name}: {}", describe_grants(Some(grants)));
     }
     let others = policy.grants_of(&Caller::Client.into());
-    println!("all other clients: {}", listed(others));
+    println!("all other clients: {}", describe_grants(others));
     for revocation in policy.revocations() {
         println!("revoked: {revocation}");
     }

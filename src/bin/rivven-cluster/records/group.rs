@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::stall::Needed;
+use super::stall::NeededPartitions;
 use super::start::Start;
 use crate::access::Access;
 use crate::output::{Failure, print_json};
@@ -38,7 +38,7 @@ enum Action {
     /// Show the owner, the committed position and the lag of each partition.
     Describe {
         #[command(flatten)]
-        named: GroupSelector,
+        selector: GroupSelector,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -46,7 +46,7 @@ enum Action {
     /// Set the committed positions, even while members run. Creates the group if it does not exist.
     Reset {
         #[command(flatten)]
-        named: GroupSelector,
+        selector: GroupSelector,
         /// New position: `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`.
         #[arg(long, value_name = "POSITION", value_parser = Start::parse)]
         to: Start,
@@ -73,8 +73,8 @@ impl GroupSelector {
         GroupPositions::new(partitions.clone(), &self.group, &self.topic)
     }
 
-    fn needs<'a>(&'a self, partitions: &'a Arc<PartitionManager>, only: Option<u32>) -> Needed<'a> {
-        Needed { partitions, topic: &self.topic, only }
+    fn needs<'a>(&'a self, partitions: &'a Arc<PartitionManager>, only: Option<u32>) -> NeededPartitions<'a> {
+        NeededPartitions { partitions, topic: &self.topic, only }
     }
 
     fn unknown(&self) -> Failure {
@@ -95,23 +95,25 @@ pub(super) struct Row {
 pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
     let access = match &options.action {
         Action::List { access, .. } => access,
-        Action::Describe { named, .. } | Action::Reset { named, .. } | Action::Delete(named) => &named.access,
+        Action::Describe { selector, .. } | Action::Reset { selector, .. } | Action::Delete(selector) => {
+            &selector.access
+        }
     };
     let (client, partitions) = access.partitions().await?;
     let partitions = Arc::new(partitions);
-    let done = match &options.action {
+    let result = match &options.action {
         Action::List { json, .. } => list(&GroupPositions::list(&client).await?, *json),
-        Action::Describe { named, json } => describe(&partitions, named, *json).await,
-        Action::Reset { named, to, partition } => {
-            named
+        Action::Describe { selector, json } => describe(&partitions, selector, *json).await,
+        Action::Reset { selector, to, partition } => {
+            selector
                 .needs(&partitions, *partition)
-                .while_reading(reset(&partitions, named, *to, *partition))
+                .while_reading(reset(&partitions, selector, *to, *partition))
                 .await
         }
-        Action::Delete(named) => delete(&named.positions(&partitions), named).await,
+        Action::Delete(selector) => delete(&selector.positions(&partitions), selector).await,
     };
     client.close();
-    done
+    result
 }
 
 fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
@@ -166,13 +168,15 @@ pub(super) async fn rows(
 
 async fn describe(
     partitions: &Arc<PartitionManager>,
-    named: &GroupSelector,
+    selector: &GroupSelector,
     json: bool,
 ) -> Result<(), Failure> {
-    let (members, rows) =
-        named.needs(partitions, None).while_reading(rows(partitions, &named.group, &named.topic)).await?;
+    let (members, rows) = selector
+        .needs(partitions, None)
+        .while_reading(rows(partitions, &selector.group, &selector.topic))
+        .await?;
     if rows.is_empty() {
-        return Err(named.unknown());
+        return Err(selector.unknown());
     }
     if json {
         print_json(&json!({ "members": members, "partitions": rows }))?;
@@ -192,15 +196,15 @@ async fn describe(
 
 async fn reset(
     partitions: &Arc<PartitionManager>,
-    named: &GroupSelector,
+    selector: &GroupSelector,
     to: Start,
     only: Option<u32>,
 ) -> Result<(), Failure> {
-    let positions = named.positions(partitions);
-    let count = partitions.partitions(&named.topic)?;
+    let positions = selector.positions(partitions);
+    let count = partitions.partitions(&selector.topic)?;
     let mut found = Vec::new();
     for number in only.map_or_else(|| (0..count).collect(), |only| vec![only]) {
-        let position = to.position(partitions, &named.topic, number).await;
+        let position = to.position(partitions, &selector.topic, number).await;
         found.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
         );
@@ -212,13 +216,13 @@ async fn reset(
     Ok(())
 }
 
-async fn delete(positions: &GroupPositions, named: &GroupSelector) -> Result<(), Failure> {
+async fn delete(positions: &GroupPositions, selector: &GroupSelector) -> Result<(), Failure> {
     if let Some(member) = positions.members().await?.first() {
         return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
     }
     if !positions.delete().await? {
-        return Err(named.unknown());
+        return Err(selector.unknown());
     }
-    println!("deleted group {:?} of topic {:?}", named.group, named.topic);
+    println!("deleted group {:?} of topic {:?}", selector.group, selector.topic);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `produce` and `consume`: write lines to a topic, and print its records as lines.
 //!
-//! Each line, without its newline, becomes the value of one record. Only the exact form, which is JSON with the key and
+//! Each line, without its newline, becomes the value of one record. Only the lossless format, which is JSON with the key and
 //! value in Base64, preserves all keys and values that contain newlines.
 
 mod consume;
@@ -30,9 +30,9 @@ pub use self::group::{GroupOptions, group};
 pub use self::produce::{ProduceOptions, produce};
 pub use self::salvage::{SalvageOptions, salvage};
 
-/// A record in the exact form, which is one line.
+/// A record in the lossless format, which is one line.
 #[derive(Deserialize, Serialize)]
-struct Exact {
+struct LosslessRecord {
     partition: Option<u32>,
     #[serde(default)]
     offset: u64,
@@ -52,11 +52,11 @@ struct Opaque {
     count: u32,
 }
 
-impl Exact {
-    fn of(partition: u32, offset: u64, time: u64, record: &Record) -> Exact {
+impl LosslessRecord {
+    fn of(partition: u32, offset: u64, time: u64, record: &Record) -> LosslessRecord {
         let key = record.key.as_ref().map(|key| STANDARD.encode(key));
         let value = STANDARD.encode(&record.value);
-        Exact { partition: Some(partition), offset, time, key, value, opaque: None }
+        LosslessRecord { partition: Some(partition), offset, time, key, value, opaque: None }
     }
 
     fn record(&self) -> Result<Record, String> {
@@ -71,10 +71,10 @@ impl Exact {
 
 /// How records are printed.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Form {
+enum OutputFormat {
     Value,
     Json,
-    Exact,
+    Lossless,
 }
 
 /// A record in the output of `consume --json`.
@@ -87,38 +87,51 @@ struct Line {
     value: String,
 }
 
-/// Prints the batches of a log from an offset on, in the exact form. Returns false once the reader has closed the pipe.
-fn print_exactly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool, Failure> {
+/// Prints the batches of a log from an offset on, in the lossless format. Returns false once the reader has closed the pipe.
+fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool, Failure> {
     let mut printed = Vec::new();
     for batch in batches {
         if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
             let time = if batch.time == WallSeconds::UNKNOWN { 0 } else { batch.time.unix() };
-            let line = Exact::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
-            serde_json::to_writer(&mut printed, &Exact { opaque: Some(Opaque { format, count }), ..line })?;
+            let line =
+                LosslessRecord::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
+            serde_json::to_writer(
+                &mut printed,
+                &LosslessRecord { opaque: Some(Opaque { format, count }), ..line },
+            )?;
             printed.push(b'\n');
         } else {
             let all = Consumed::decode(core::slice::from_ref(batch), from)?;
-            all.iter().try_for_each(|consumed| add_line(&mut printed, partition, consumed, Form::Exact))?;
+            all.iter().try_for_each(|consumed| {
+                add_line(&mut printed, partition, consumed, OutputFormat::Lossless)
+            })?;
         }
     }
     let mut out = io::stdout().lock();
-    Ok(output::note(out.write_all(&printed).and_then(|()| out.flush())))
+    Ok(output::check_write(out.write_all(&printed).and_then(|()| out.flush())))
 }
 
 /// Appends the line of a record.
-fn add_line(lines: &mut Vec<u8>, partition: u32, consumed: &Consumed, form: Form) -> Result<(), Failure> {
+fn add_line(
+    lines: &mut Vec<u8>,
+    partition: u32,
+    consumed: &Consumed,
+    format: OutputFormat,
+) -> Result<(), Failure> {
     let Consumed { offset, record, time } = consumed;
     let offset = offset.value();
     let time = if time.0 == 0 { 0 } else { time.unix() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match form {
-        Form::Value => lines.extend_from_slice(&record.value),
-        Form::Json => {
+    match format {
+        OutputFormat::Value => lines.extend_from_slice(&record.value),
+        OutputFormat::Json => {
             let key = record.key.as_deref().map(text);
             let value = text(&record.value);
             serde_json::to_writer(&mut *lines, &Line { partition, offset, time, key, value })?;
         }
-        Form::Exact => serde_json::to_writer(&mut *lines, &Exact::of(partition, offset, time, record))?,
+        OutputFormat::Lossless => {
+            serde_json::to_writer(&mut *lines, &LosslessRecord::of(partition, offset, time, record))?
+        }
     }
     lines.push(b'\n');
     Ok(())

@@ -13,14 +13,14 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::stall::{NOTICE_AFTER, Needed};
-use super::{Exact, Opaque};
+use super::stall::{NOTICE_AFTER, NeededPartitions};
+use super::{LosslessRecord, Opaque};
 use crate::access::Access;
 use crate::output::Failure;
 use crate::plural::{counted, counted_are};
 
 /// Maximum number of lines that are sent but not acknowledged.
-const UNDER_WAY_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 /// Longest time for which a producer retries a batch that may have been written.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -108,7 +108,7 @@ impl ProduceOptions {
         if !self.base64 {
             return Ok((self.partition, split(line, self.key_separator.as_deref()), None));
         }
-        let exact: Exact = serde_json::from_slice(line)
+        let exact: LosslessRecord = serde_json::from_slice(line)
             .map_err(|error| format!("not a line that `consume --base64` prints: {error}"))?;
         let partition = self.partition.or(exact.partition.filter(|number| *number < partitions));
         if exact.opaque.is_some() && partition.is_none() {
@@ -126,7 +126,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     }
     let count = partitions.partitions(&options.topic)?;
     let producer = Arc::new(Producer::new(partitions.clone(), &options.topic, options.settings()));
-    let needed = Needed { partitions: &partitions, topic: &options.topic, only: options.partition };
+    let needed = NeededPartitions { partitions: &partitions, topic: &options.topic, only: options.partition };
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
@@ -140,10 +140,10 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             biased;
             Some(sent) = sends.join_next() => {
                 let (number, result) = sent?;
-                tally.note(number, result.map_err(|failure| failure.to_string()));
+                tally.record(number, result.map_err(|failure| failure.to_string()));
                 notice_at = notice_at.and(Some(Instant::now() + NOTICE_AFTER));
             }
-            line = lines.next(), if ended.is_none() && sends.len() < UNDER_WAY_MAX => {
+            line = lines.next(), if ended.is_none() && sends.len() < IN_FLIGHT_MAX => {
                 let line = match line {
                     Ok(Some(line)) => line,
                     other => {
@@ -153,7 +153,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 };
                 number += 1;
                 match options.read(&line, count) {
-                    Err(problem) => tally.note(number, Err(problem)),
+                    Err(problem) => tally.record(number, Err(problem)),
                     Ok((partition, record, opaque)) => {
                         has_key |= record.key.is_some();
                         if sends.is_empty() {
@@ -216,7 +216,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn note(&mut self, number: u64, result: Result<Written, String>) {
+    fn record(&mut self, number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
                 self.written += 1;

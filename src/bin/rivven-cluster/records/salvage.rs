@@ -8,7 +8,7 @@ use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
 
-use super::print_exactly;
+use super::print_losslessly;
 use crate::offline::DataDirOptions;
 use crate::output::Failure;
 use crate::plural::counted_are;
@@ -23,7 +23,7 @@ const READ_BYTES: usize = 1024 * 1024;
 #[derive(clap::Args)]
 pub struct SalvageOptions {
     #[command(flatten)]
-    place: DataDirOptions,
+    data_dir: DataDirOptions,
     /// Read the quarantined files `damaged.NUMBER.*` [default: the latest quarantine, or else the live files].
     #[arg(long, value_name = "NUMBER")]
     damaged: Option<u64>,
@@ -34,14 +34,14 @@ pub struct SalvageOptions {
     #[arg(long)]
     topic: Option<String>,
     /// Write a backup for `restore`, with keys, topics and records, each up to its first gap.
-    #[arg(long, value_name = "FILE", conflicts_with = "topic", value_parser = crate::values::created())]
+    #[arg(long, value_name = "FILE", conflicts_with = "topic", value_parser = crate::values::new_path())]
     out: Option<PathBuf>,
 }
 
 type Store = Salvage<ReadOnly<SystemFolder>>;
 
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
-    let (path, owner) = options.place.find()?;
+    let (path, owner) = options.data_dir.find()?;
     let folder = SystemFolder::look(&path)?;
     let number = |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
     let last = folder.list()?.iter().filter_map(number).max().filter(|last| *last > 0 && !options.present);
@@ -89,16 +89,16 @@ fn read_metadata(store: &mut Store) -> Result<Metadata, Failure> {
 fn describe(log: &Log<()>) -> String {
     let end = log.end().max(log.high_watermark());
     let mut at = log.start();
-    let mut left = 0;
+    let mut remaining = 0;
     let mut gaps = String::new();
     for (first, end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
         if at < first {
             gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);
         }
-        left += end.value().saturating_sub(first.max(at).value());
+        remaining += end.value().saturating_sub(first.max(at).value());
         at = end;
     }
-    format!("{} left{gaps}", counted_are(left, "record"))
+    format!("{} left{gaps}", counted_are(remaining, "record"))
 }
 
 fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {
@@ -106,7 +106,7 @@ fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Re
     loop {
         let batches = store.read(&Read { partition, from, until: log.end(), bytes: READ_BYTES })?;
         let Some(last) = batches.last() else { return Ok(()) };
-        if !print_exactly(partition.number, &batches, from)? {
+        if !print_losslessly(partition.number, &batches, from)? {
             return Ok(());
         }
         from = last.end();

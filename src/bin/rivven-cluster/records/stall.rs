@@ -22,33 +22,33 @@ pub async fn with_notice<T>(work: impl Future<Output = T>, awaited: impl FnOnce(
         sleep(NOTICE_AFTER).await;
         awaited()
     };
-    beside(work, notice).await
+    race_with_notice(work, notice).await
 }
 
 /// Runs `work`, and prints the notice if that completes first.
-async fn beside<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
-    let say = async {
+async fn race_with_notice<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
+    let report = async {
         let awaited = notice.await;
         eprintln!("waiting for {awaited}");
         pending::<Infallible>().await
     };
     tokio::select! {
         biased;
-        done = work => done,
-        never = say => match never {},
+        result = work => result,
+        never = report => match never {},
     }
 }
 
 /// The partitions that a command needs.
 #[derive(Clone, Copy)]
-pub struct Needed<'a> {
+pub struct NeededPartitions<'a> {
     pub partitions: &'a Arc<PartitionManager>,
     pub topic: &'a str,
     /// `None` for all partitions of the topic.
     pub only: Option<u32>,
 }
 
-impl Needed<'_> {
+impl NeededPartitions<'_> {
     /// Returns what a slow write waits for.
     pub fn awaited_by_write(&self) -> String {
         let topic = self.topic;
@@ -73,7 +73,7 @@ impl Needed<'_> {
                 }
             }
         };
-        beside(read, notice).await
+        race_with_notice(read, notice).await
     }
 
     fn missing_leader(&self) -> Option<String> {
@@ -114,7 +114,7 @@ impl Needed<'_> {
         }
         let (number, leader) = probes.join_all().await.into_iter().flatten().min()?;
         // A new leader does not know the high watermark until enough replicas are in sync.
-        let awaited = Needed { only: Some(number), ..*self }.missing_replicas();
+        let awaited = NeededPartitions { only: Some(number), ..*self }.missing_replicas();
         Some(awaited.unwrap_or_else(|| {
             format!("an answer from node {leader}, which leads partition {number} of topic {}", self.topic)
         }))

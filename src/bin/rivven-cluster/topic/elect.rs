@@ -33,7 +33,7 @@ pub struct Options {
 }
 
 /// An election to request from the cluster.
-struct Choice {
+struct PlannedElection {
     partition: PartitionId,
     epoch: PartitionEpoch,
     leader: NodeId,
@@ -41,8 +41,8 @@ struct Choice {
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
     let (client, manager) = options.access.as_operator().partitions().await?;
-    let choices = manager.with_metadata(|metadata| choose(metadata, options))?;
-    if choices.is_empty() {
+    let elections = manager.with_metadata(|metadata| choose(metadata, options))?;
+    if elections.is_empty() {
         client.close();
         println!("no leader to elect");
         return Ok(());
@@ -50,18 +50,18 @@ pub async fn elect(options: &Options) -> Result<(), Failure> {
     if !options.yes && !is_confirmed("topic", &options.name)? {
         return Err(Failure("nothing was changed".to_owned()));
     }
-    let ordered = order(&client, &choices).await;
+    let ordered = propose_elections(&client, &elections).await;
     client.close();
     ordered
 }
 
 /// Chooses the new leaders, and prints them with what may be lost.
-fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<Choice>, Failure> {
+fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>, Failure> {
     let name = &options.name;
     let (topic, record) =
         metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
     let wanted = options.node.map(id).transpose()?;
-    let mut choices = Vec::new();
+    let mut elections = Vec::new();
     for (number, partition) in (0..).zip(&record.partitions) {
         let is_named = options.partitions.contains(&number);
         if let (Some(leader), true) = (partition.leader, is_named) {
@@ -86,9 +86,13 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<Choice>, Failure
                 ids(eligible)
             ),
         }
-        choices.push(Choice { partition: PartitionId { topic, number }, epoch: partition.epoch, leader });
+        elections.push(PlannedElection {
+            partition: PartitionId { topic, number },
+            epoch: partition.epoch,
+            leader,
+        });
     }
-    Ok(choices)
+    Ok(elections)
 }
 
 /// Returns the node that can lead: the requested one, or the one that probably has the most records.
@@ -102,9 +106,9 @@ fn candidate(metadata: &Metadata, partition: &Partition, wanted: Option<NodeId>)
         .min_by_key(|node| (!partition.doubted.contains(node), adding.contains(node)))
 }
 
-async fn order(client: &Client, choices: &[Choice]) -> Result<(), Failure> {
+async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Result<(), Failure> {
     let mut failed = 0;
-    for Choice { partition, epoch, leader } in choices {
+    for PlannedElection { partition, epoch, leader } in elections {
         let election = Election::Unclean(*leader);
         let command = Command::ElectLeader { partition: *partition, epoch: *epoch, election };
         let Ordered { answer, .. } = client.propose_metadata(command).await?;
@@ -127,7 +131,7 @@ async fn order(client: &Client, choices: &[Choice]) -> Result<(), Failure> {
     if failed > 0 {
         return Err(Failure(format!(
             "the election failed for {failed} of {}",
-            counted(choices.len(), "partition")
+            counted(elections.len(), "partition")
         )));
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! `topic`: creates, configures, lists, describes, extends, trims and deletes topics, and elects leaders.
 
 mod elect;
-mod extent;
+mod offsets;
 mod show;
 mod trim;
 
@@ -147,7 +147,7 @@ impl RetentionOptions {
     }
 
     /// Warns of a limit of 0, which elsewhere disables a feature, and of a size that has lost its unit.
-    fn note_slips(&self) {
+    fn warn_of_mistakes(&self) {
         if self.keep_bytes == Some(0) || self.keep_seconds == Some(0) {
             eprintln!(
                 "note: a retention of 0 deletes all records after 90 s; `topic configure --keep-all` keeps them"
@@ -162,9 +162,9 @@ impl RetentionOptions {
 }
 
 /// Default time that the creation of a topic waits for enough active nodes.
-pub const NODES_COME_WITHIN: Duration = Duration::from_secs(10);
+pub const NODE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-async fn create(manager: &PartitionManager, new: NewTopic, patience: Duration) -> Result<(), Failure> {
+async fn create(manager: &PartitionManager, new: NewTopic, wait_limit: Duration) -> Result<(), Failure> {
     let name = new.name.clone();
     let before = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
     let id = match manager.create_topic(new.clone()).await {
@@ -172,10 +172,10 @@ async fn create(manager: &PartitionManager, new: NewTopic, patience: Duration) -
         Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes })) => {
             let awaited =
                 || format!("{}, one for each replica; available: {nodes}", counted(replicas, "active node"));
-            let _ = with_notice(timeout(patience, manager.wait_for_nodes(replicas.into())), awaited).await;
+            let _ = with_notice(timeout(wait_limit, manager.wait_for_nodes(replicas.into())), awaited).await;
             manager.create_topic(new).await?
         }
-        done => done?,
+        result => result?,
     };
     let state = if before == Some(id) { "exists" } else { "is created" };
     println!("topic {name} {state}, with the id {id}");
@@ -188,9 +188,9 @@ async fn delete(
     confirmation: &Confirmation,
 ) -> Result<(), Failure> {
     if confirmation.is_needed() {
-        let extents = extent::extents(manager.clone(), name.to_owned()).await?;
-        let records: u64 = extents.iter().flatten().map(extent::Extent::records).sum();
-        let records = match extents.iter().filter(|extent| extent.is_none()).count() {
+        let all_offsets = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
+        let records: u64 = all_offsets.iter().flatten().map(offsets::PartitionOffsets::records).sum();
+        let records = match all_offsets.iter().filter(|offsets| offsets.is_none()).count() {
             0 => counted(records, "record"),
             silent => format!(
                 "at least {} (no answer from {})",
@@ -198,7 +198,7 @@ async fn delete(
                 counted(silent, "partition")
             ),
         };
-        let partitions = counted(extents.len(), "partition");
+        let partitions = counted(all_offsets.len(), "partition");
         confirmation
             .ask(&format!("This permanently deletes topic {name}, with {partitions} and {records}."))?;
     }
@@ -238,7 +238,7 @@ async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &Topic
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep } => {
-            keep.note_slips();
+            keep.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new = NewTopic {
@@ -248,11 +248,11 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 retention: Retention { bytes: keep.keep_bytes, seconds: keep.keep_seconds },
                 ..NewTopic::new(name, *partitions)
             };
-            create(&manager, new, access.timeout.unwrap_or(NODES_COME_WITHIN)).await?;
+            create(&manager, new, access.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
         Action::Configure { access, name, replicas, min_in_sync, keep, keep_all } => {
-            keep.note_slips();
+            keep.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
             let unknown = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager

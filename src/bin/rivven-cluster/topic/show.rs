@@ -7,7 +7,7 @@ use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, Topic}
 use rivven_cluster::quic::PartitionManager;
 use serde::Serialize;
 
-use super::extent::{Extent, extents};
+use super::offsets::{PartitionOffsets, fetch_offsets};
 use crate::access::ids;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
@@ -20,7 +20,7 @@ struct Description<'a> {
     #[serde(flatten)]
     topic: &'a Topic,
     /// Offsets of each partition whose leader answers.
-    offsets: Vec<Option<Extent>>,
+    offsets: Vec<Option<PartitionOffsets>>,
 }
 
 pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
@@ -56,7 +56,7 @@ fn describe_as<'a>(
     metadata: &Metadata,
     id: TopicId,
     topic: &'a Topic,
-    offsets: &[Option<Extent>],
+    offsets: &[Option<PartitionOffsets>],
 ) -> Description<'a> {
     let fenced = metadata.nodes().filter(|(_, record)| record.state == NodeState::Fenced);
     Description { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
@@ -73,10 +73,10 @@ pub(super) async fn describe(
         None => manager
             .with_metadata(|metadata| metadata.topics().map(|(_, topic)| topic.spec.name.clone()).collect()),
     };
-    let asked: Vec<_> =
-        names.iter().map(|name| tokio::spawn(extents(manager.clone(), name.clone()))).collect();
+    let requests: Vec<_> =
+        names.iter().map(|name| tokio::spawn(fetch_offsets(manager.clone(), name.clone()))).collect();
     let mut offsets = Vec::new();
-    for answer in asked {
+    for answer in requests {
         // A topic that does not exist is noticed below.
         offsets.push(answer.await?.unwrap_or_default());
     }
@@ -91,8 +91,8 @@ pub(super) async fn describe(
             (Some(_), [only]) if json => print_json(only),
             _ if json => print_json(&found),
             _ => {
-                for (place, description) in found.iter().enumerate() {
-                    if place > 0 {
+                for (index, description) in found.iter().enumerate() {
+                    if index > 0 {
                         println!();
                     }
                     print_description(metadata, description);
@@ -126,37 +126,39 @@ fn print_description(metadata: &Metadata, description: &Description) {
         "partition", "leader", "replicas", "in sync", "epoch", "start", "committed", "lag"
     );
     for (number, partition) in topic.partitions.iter().enumerate() {
-        let extent = offsets.get(number).and_then(Option::as_ref);
-        let shown = |of: fn(&Extent) -> u64| extent.map_or("?".to_owned(), |extent| of(extent).to_string());
+        let offsets = offsets.get(number).and_then(Option::as_ref);
+        let shown = |of: fn(&PartitionOffsets) -> u64| {
+            offsets.map_or("?".to_owned(), |offsets| of(offsets).to_string())
+        };
         println!(
             "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
             partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
             ids(&partition.replicas),
             ids(&partition.in_sync),
             partition.leader_epoch,
-            shown(|extent| extent.start.value()),
-            shown(|extent| extent.high_watermark.value()),
-            shown(|extent| extent.lag.values().max().copied().unwrap_or_default()),
+            shown(|offsets| offsets.start.value()),
+            shown(|offsets| offsets.high_watermark.value()),
+            shown(|offsets| offsets.lag.values().max().copied().unwrap_or_default()),
             partition.why,
-            more(partition)
+            exceptions(partition)
         );
     }
 }
 
 /// Describes the exceptional state of a partition, if there is any.
-fn more(partition: &Partition) -> String {
-    let mut more = String::new();
+fn exceptions(partition: &Partition) -> String {
+    let mut exceptions = String::new();
     if let Some(moves) = &partition.reassignment {
-        more += &format!("; moves to {}", ids(&moves.target));
+        exceptions += &format!("; moves to {}", ids(&moves.target));
     }
     if !partition.eligible.is_empty() {
-        more += &format!("; eligible: {}", ids(&partition.eligible));
+        exceptions += &format!("; eligible: {}", ids(&partition.eligible));
     }
     if !partition.doubted.is_empty() {
-        more += &format!("; may lack acknowledged records: {}", ids(&partition.doubted));
+        exceptions += &format!("; may lack acknowledged records: {}", ids(&partition.doubted));
     }
     if partition.is_recovering {
-        more += "; may have lost acknowledged records";
+        exceptions += "; may have lost acknowledged records";
     }
-    more
+    exceptions
 }

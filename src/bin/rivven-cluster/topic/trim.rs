@@ -9,7 +9,7 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 
 use crate::access::Access;
 use crate::output::Failure;
-use crate::records::stall::{Needed, with_notice};
+use crate::records::stall::{NeededPartitions, with_notice};
 
 /// The search for the end of damage steps by the number of damaged records so far, divided by this.
 const STEP_DIVISOR: u64 = 16;
@@ -21,7 +21,7 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
         return Err(Failure(format!("topic {name} has no partition {partition}, only 0 to {}", count - 1)));
     }
     let manager = Arc::new(manager);
-    let needed = Needed { partitions: &manager, topic: name, only: Some(partition) };
+    let needed = NeededPartitions { partitions: &manager, topic: name, only: Some(partition) };
     let mut consumer = Consumer::new(manager.clone(), name, partition, StartAt::Earliest);
     let deletion = consumer.delete_before(Offset::new(before));
     let start = match with_notice(deletion, || needed.awaited_by_write()).await {

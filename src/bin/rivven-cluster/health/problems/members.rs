@@ -13,9 +13,11 @@ use crate::plural::counted;
 /// Time for which a committed entry may wait for the state machine without a note.
 const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 
-pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, found: &mut Vec<Finding>) {
+pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, findings: &mut Vec<Finding>) {
     let node = member.node;
-    let Some(status) = &member.status else { return found.push(silent(health, member, survey).about(node)) };
+    let Some(status) = &member.status else {
+        return findings.push(explain_silence(health, member, survey).about(node));
+    };
     let mut own = Vec::new();
     if let Some(refusal) = &status.refusal {
         let next = format!("follow that message; `status --node {node}` shows its peers");
@@ -31,11 +33,11 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
     }
     own.extend(member.problems.iter().filter_map(|problem| reported(node, problem)));
     own.extend(not_ready(health, member, &own));
-    found.extend(own.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }));
+    findings.extend(own.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }));
 }
 
 /// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
-fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
+fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
     let node = member.node;
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
     let reason = member.not_ready.as_deref().unwrap_or_default();
@@ -59,8 +61,8 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
         let next = "`check` with that node's --config; all nodes need certificates from the same CA";
         return Finding::problem("certificate_rejected", format!("node {node} runs, but {reason}"), next);
     }
-    let is_plain = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
-    let detail = if is_plain { String::new() } else { format!(" ({reason})") };
+    let is_timeout = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
+    let detail = if is_timeout { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
     if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
         let wait = || format!("wait until node {} has replaced it", join.node);
@@ -83,7 +85,7 @@ fn silent(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Fin
 }
 
 /// Names the conditions of [`Health::alarms`], and the like.
-fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
+fn alarms(node: NodeId, report: &Health, findings: &mut Vec<Finding>) {
     if let Some(vitals) = report.vitals.as_ref().filter(|vitals| vitals.is_disk_full) {
         let free = vitals
             .disk_free_bytes
@@ -92,33 +94,33 @@ fn alarms(node: NodeId, report: &Health, found: &mut Vec<Finding>) {
         let message =
             format!("the disk of node {node} is down to its reserve{free}, so it accepts only deletions");
         let next = "free at least 80 MiB there, or delete data from the whole cluster, as with `topic trim`; it needs no restart";
-        found.push(Finding::problem("disk_full", message, next));
+        findings.push(Finding::problem("disk_full", message, next));
     }
     if report.integrity.damaged_batches > 0 {
         let batches = counted(report.integrity.damaged_batches, "damaged batch");
         let message = format!("node {node} has {batches} of records that no replica has supplied yet");
         let next = "check its disk, and start the other replicas; if none has them, its log names the offsets for `topic trim`";
-        found.push(Finding::problem("damaged_records", message, next));
+        findings.push(Finding::problem("damaged_records", message, next));
     }
     if let Some(index) = report.unreadable_state {
         let message =
             format!("node {node} cannot decode its own state at index {index}, so its log is not compacted");
         let next = "read the reason in its log, and fix the encoding of the state machine";
-        found.push(Finding::problem("state_unreadable", message, next));
+        findings.push(Finding::problem("state_unreadable", message, next));
     }
     if report.is_state_near_limit {
         let bytes = report.state_bytes;
         let message =
             format!("the state of node {node} has {bytes} bytes, which is close to the limit for a snapshot");
         let next = "raise `limits.snapshot_state_bytes_max` and restart each node, or delete data";
-        found.push(Finding::problem("state_near_limit", message, next));
+        findings.push(Finding::problem("state_near_limit", message, next));
     }
     if report.apply_lag > APPLY_LAG_MAX {
         let message = format!(
             "a command has waited {} s for the state machine of node {node}",
             report.apply_lag.as_secs()
         );
-        found.push(Finding::note(
+        findings.push(Finding::note(
             "state_machine_slow",
             message,
             "look for a slow or hanging `apply` or `query`",

@@ -36,26 +36,26 @@ pub enum Severity {
 }
 
 pub fn find(survey: &Survey) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     match &survey.health {
         Ok(health) => {
-            found.extend(quorum::without_leader(health));
+            findings.extend(quorum::without_leader(health));
             for member in &health.members {
-                members::examine(health, member, survey, &mut found);
+                members::examine(health, member, survey, &mut findings);
             }
-            network::examine(health, &mut found);
-            host::examine(health, survey.now, &mut found);
-            quorum::examine_membership(health, &mut found);
-            partitions::examine(health, &mut found);
-            if !health.is_healthy() && found.iter().all(|finding| finding.severity == Severity::Note) {
+            network::examine(health, &mut findings);
+            host::examine(health, survey.now, &mut findings);
+            quorum::examine_membership(health, &mut findings);
+            partitions::examine(health, &mut findings);
+            if !health.is_healthy() && findings.iter().all(|finding| finding.severity == Severity::Note) {
                 let message = "some members still report a node that has just returned or left";
-                found.push(Finding::problem("settling", message, "`health --wait`"));
+                findings.push(Finding::problem("settling", message, "`health --wait`"));
             }
         }
-        Err(outage) => quorum::examine_outage(outage, &mut found),
+        Err(outage) => quorum::examine_outage(outage, &mut findings),
     }
-    found.sort_by_key(|finding| (finding.severity, finding.is_consequence()));
-    found
+    findings.sort_by_key(|finding| (finding.severity, finding.is_consequence()));
+    findings
 }
 
 impl Finding {

@@ -19,15 +19,15 @@ struct Link {
 }
 
 /// The links that fail, each with the address that is dialed, and the error if there is one.
-type Broken = BTreeMap<Link, String>;
+type BrokenLinks = BTreeMap<Link, String>;
 
-pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
+pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let was_down = |member: &MemberHealth| {
         member.status.is_none() || member.vitals().is_some_and(|vitals| vitals.uptime < RECONNECT_TIME)
     };
     let is_explained = |node: NodeId| health.members.iter().any(|it| it.node == node && was_down(it));
-    let mut connections = Broken::new();
-    let mut gossip = Broken::new();
+    let mut connections = BrokenLinks::new();
+    let mut gossip = BrokenLinks::new();
     for member in &health.members {
         // A member that is down has a problem of its own, and the reports about it outlast its restart.
         for problem in member.problems.iter().filter(|problem| !problem.peer().is_some_and(is_explained)) {
@@ -46,22 +46,23 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
             }
         }
     }
-    while let Some((node, what)) = take_worst(&mut connections) {
-        let next = if what.contains("certificate") {
+    while let Some((node, description)) = take_worst(&mut connections) {
+        let next = if description.contains("certificate") {
             format!("check the clock of the host of node {node}, and run `check` with its --config")
         } else {
             format!(
                 "check the firewall for UDP, NAT, and the `advertise_address`; `status --node {node}` shows each connection"
             )
         };
-        found.push(
-            Finding::problem("unreachable", format!("the nodes run, but cannot connect {what}"), next)
+        findings.push(
+            Finding::problem("unreachable", format!("the nodes run, but cannot connect {description}"), next)
                 .about(node),
         );
     }
-    while let Some((node, what)) = take_worst(&mut gossip) {
-        let message = format!("failures are detected late, because gossip does not get through {what}");
-        found.push(
+    while let Some((node, description)) = take_worst(&mut gossip) {
+        let message =
+            format!("failures are detected late, because gossip does not get through {description}");
+        findings.push(
             Finding::problem("gossip_blocked", message, "open the UDP port of gossip on all nodes")
                 .about(node),
         );
@@ -69,13 +70,13 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
 }
 
 /// Removes the links of the node that has the most broken ones. Returns that node, and a description of its links.
-fn take_worst(broken: &mut Broken) -> Option<(NodeId, String)> {
+fn take_worst(broken: &mut BrokenLinks) -> Option<(NodeId, String)> {
     let count = |node: &NodeId| broken.keys().filter(|link| link.from == *node || link.to == *node).count();
     let is_target = |node: &NodeId| broken.keys().any(|link| link.to == *node);
-    let ends: BTreeSet<NodeId> = broken.keys().flat_map(|link| [link.from, link.to]).collect();
-    let worst = ends.into_iter().max_by_key(|node| (count(node), is_target(node)))?;
-    let inbound: Broken = broken.extract_if(.., |link, _| link.to == worst).collect();
-    let outbound: Broken = broken.extract_if(.., |link, _| link.from == worst).collect();
+    let nodes_of_links: BTreeSet<NodeId> = broken.keys().flat_map(|link| [link.from, link.to]).collect();
+    let worst = nodes_of_links.into_iter().max_by_key(|node| (count(node), is_target(node)))?;
+    let inbound: BrokenLinks = broken.extract_if(.., |link, _| link.to == worst).collect();
+    let outbound: BrokenLinks = broken.extract_if(.., |link, _| link.from == worst).collect();
     let mut parts = Vec::new();
     if let Some(detail) = inbound.values().next() {
         parts
@@ -95,7 +96,7 @@ mod tests {
     fn links_of_one_isolated_node_are_one_problem() {
         let id = |node| NodeId::new(node).unwrap();
         let link = |from, to| (Link { from: id(from), to: id(to) }, format!("host{to}"));
-        let mut broken = Broken::from([link(1, 3), link(2, 3), link(3, 1), link(3, 2), link(4, 5)]);
+        let mut broken = BrokenLinks::from([link(1, 3), link(2, 3), link(3, 1), link(3, 2), link(4, 5)]);
         let isolated = "from nodes 1, 2 to node 3 (host3), nor from node 3 to nodes 1, 2 (host1)";
         assert_eq!(take_worst(&mut broken), Some((id(3), isolated.to_owned())));
         assert_eq!(take_worst(&mut broken), Some((id(5), "from node 4 to node 5 (host5)".to_owned())));

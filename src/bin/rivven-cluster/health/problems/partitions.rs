@@ -27,10 +27,10 @@ struct Groups<'a> {
     rejecting: Group<'a>,
     out_of_sync: Group<'a>,
     moving: Group<'a>,
-    short: Group<'a>,
+    lacking_replicas: Group<'a>,
 }
 
-pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
+pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let Some(metadata) = &health.metadata else { return };
     let mut groups = Groups::default();
     for (_, topic) in metadata.topics() {
@@ -38,13 +38,13 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
             groups.add(&topic.spec, number, partition);
         }
     }
-    let Groups { leaderless, rejecting, out_of_sync, moving, short } = groups;
-    found.extend(without_leader(health, metadata, &leaderless));
+    let Groups { leaderless, rejecting, out_of_sync, moving, lacking_replicas } = groups;
+    findings.extend(without_leader(health, metadata, &leaderless));
     if let Some(topic) = rejecting.topic() {
         let message =
             format!("{} cannot be written, with fewer replicas in sync than `min_in_sync`", rejecting.list());
         let next = format!("bring back {}; see `topic describe {topic}`", rejecting.awaited());
-        found.push(Finding::problem("partitions_reject_writes", message, next));
+        findings.push(Finding::problem("partitions_reject_writes", message, next));
     }
     if let Some(topic) = out_of_sync.topic() {
         let message =
@@ -58,21 +58,22 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
                 "`plan show`; if too few nodes remain, add one, or run `topic configure {topic} --replicas N`"
             )
         };
-        found.push(Finding::problem("partitions_under_replicated", message, next));
+        findings.push(Finding::problem("partitions_under_replicated", message, next));
     }
     if moving.count > 0 {
         let message = format!("{} being moved: {}", counted_are(moving.count, "partition"), moving.names());
         let severity = if moving.nodes.is_empty() { Severity::Note } else { Severity::Problem };
-        found.push(Finding {
+        findings.push(Finding {
             severity,
             ..Finding::note("partitions_moving", message, "wait; `plan show` has the progress")
         });
     }
-    if short.count > 0 {
-        let message = format!("there are fewer replicas than the topic specifies for {}", short.list());
+    if lacking_replicas.count > 0 {
+        let message =
+            format!("there are fewer replicas than the topic specifies for {}", lacking_replicas.list());
         let next =
             "add a node with `token create` and `join`, or add space; `plan show` says what is missing";
-        found.push(Finding::problem("partitions_lack_replicas", message, next));
+        findings.push(Finding::problem("partitions_lack_replicas", message, next));
     }
     if let Some(CrowdedPartition { topic, partition, rack, replicas, .. }) = health.crowded.first() {
         let mut message =
@@ -80,7 +81,7 @@ pub fn examine(health: &ClusterHealth, found: &mut Vec<Finding>) {
         if health.crowded.len() > 1 {
             message += &format!(", and so could {} more", health.crowded.len() - 1);
         }
-        found.push(Finding::problem(
+        findings.push(Finding::problem(
             "partitions_crowded",
             message,
             "wait; `plan show` says what the moves wait for",
@@ -124,7 +125,7 @@ impl<'a> Groups<'a> {
         } else if partition.reassignment.is_some() {
             &mut self.moving
         } else if partition.replicas.len() < usize::from(topic.replicas) {
-            &mut self.short
+            &mut self.lacking_replicas
         } else {
             return;
         };

@@ -12,11 +12,11 @@ use crate::health::survey::Outage;
 use crate::plural::counted;
 
 /// Explains why no node lists the members.
-pub fn examine_outage(outage: &Outage, found: &mut Vec<Finding>) {
+pub fn examine_outage(outage: &Outage, findings: &mut Vec<Finding>) {
     let mut silent = Vec::new();
     for (address, status) in &outage.addresses {
         match status {
-            Ok(status) => found.push(outside_cluster(status)),
+            Ok(status) => findings.push(outside_cluster(status)),
             Err(reason) if reason.ends_with("does not answer") => {
                 silent.push(format!("{address} does not answer"))
             }
@@ -27,7 +27,7 @@ pub fn examine_outage(outage: &Outage, found: &mut Vec<Finding>) {
     if !silent.is_empty() {
         let next =
             "`run` on each of these hosts; if the nodes run, check these addresses, and that UDP passes";
-        found.push(Finding::problem("no_answer", silent.join("; "), next));
+        findings.push(Finding::problem("no_answer", silent.join("; "), next));
     }
 }
 
@@ -95,14 +95,14 @@ fn raft_of(member: &MemberHealth) -> Option<&RaftStatus> {
 }
 
 /// Reports suspended members, pending joins, conflicting addresses, and an upgrade in progress.
-pub fn examine_membership(health: &ClusterHealth, found: &mut Vec<Finding>) {
+pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     for node in health.suspended.iter().copied() {
         let message = format!("node {node} is suspended because of a damaged disk, and has not returned");
         let next =
             "`run` on its host, so that it is readmitted; if it is lost, `token create`, and `join` there";
-        found.push(Finding::problem("suspended", message, next).about(node));
+        findings.push(Finding::problem("suspended", message, next).about(node));
     }
-    found.extend(health.pending_joins.iter().map(|join| pending(health, join)));
+    findings.extend(health.pending_joins.iter().map(|join| pending(health, join)));
     let machines = health.members.iter().filter_map(|member| member.machine.as_ref());
     // A replacement takes the address of its predecessor.
     let is_replaced = |node: &NodeId| health.pending_joins.iter().any(|join| join.replaces.contains(node));
@@ -110,14 +110,14 @@ pub fn examine_membership(health: &ClusterHealth, found: &mut Vec<Finding>) {
     let conflicts = machines.flat_map(|machine| &machine.address_conflicts);
     let conflicts = conflicts.filter(|conflict| !is_intended(conflict)).map(ToString::to_string);
     for conflict in conflicts.collect::<BTreeSet<_>>() {
-        found.push(Finding::note("address_conflict", conflict, "edit that node's file, and restart it"));
+        findings.push(Finding::note("address_conflict", conflict, "edit that node's file, and restart it"));
     }
     let answering = health.members.iter().filter(|member| member.status.is_some());
     let releases: BTreeSet<_> =
         answering.map(|member| member.vitals().map(|vitals| &vitals.release)).collect();
     if releases.len() > 1 {
         let next = "restart each remaining node with the new binary, after `health --can-stop ID --wait`";
-        found.push(Finding::note("mixed_releases", "the nodes run different releases", next));
+        findings.push(Finding::note("mixed_releases", "the nodes run different releases", next));
     }
 }
 

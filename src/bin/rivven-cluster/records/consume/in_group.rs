@@ -49,24 +49,25 @@ pub async fn consume(
         stops_at_difference: options.on_difference == OnDivergence::Stop,
         ..GroupSettings::default()
     };
-    let printer = Printer::start(options.form(), options.count)?;
+    let printer = Printer::start(options.format(), options.count)?;
     let lifetime = settings.lifetime;
     let mut settings = GroupOptions::from(settings);
     settings.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
     let consumer = GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, settings).await?;
-    let stops = Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let patience = (lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
-    let takes_over_by = Instant::now() + patience;
+    let stop_signals =
+        Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
+    let wait_limit = (lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
+    let takeover_deadline = Instant::now() + wait_limit;
     let mut member = Member {
         options,
         group,
         partitions,
         consumer,
         printer,
-        stops,
+        stop_signals,
         retries,
-        takes_over_by,
-        has_noticed: false,
+        takeover_deadline,
+        has_reported_wait: false,
     };
     let printed = member.print_all().await;
     let closed = member.consumer.close().await;
@@ -79,12 +80,12 @@ struct Member<'a> {
     partitions: Arc<PartitionManager>,
     consumer: GroupConsumer,
     printer: Printer,
-    stops: Signals,
+    stop_signals: Signals,
     retries: Retries,
     /// Time by which the lease of a member that had crashed before this one joined has expired, or the end of `--timeout`.
-    takes_over_by: Instant,
+    takeover_deadline: Instant,
     /// Whether the member has said that it waits for partitions.
-    has_noticed: bool,
+    has_reported_wait: bool,
 }
 
 impl Member<'_> {
@@ -100,8 +101,8 @@ impl Member<'_> {
                     progress_at = Instant::now();
                     continues
                 }
-                Ok(None) => self.may_take_over().await?,
-                Err(failure) if failure.denial().is_some_and(|denial| self.retries.outlasts(denial)) => {
+                Ok(None) => self.wait_for_takeover().await?,
+                Err(failure) if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) => {
                     if self.retries.is_new(failure.denial()) {
                         eprintln!("cannot read, retrying: {failure}");
                     }
@@ -134,8 +135,8 @@ impl Member<'_> {
     ) -> Result<Option<Result<Option<GroupRecords>, GroupFailure>>, Failure> {
         let follows = self.options.follow;
         let timeout = if follows { None } else { self.options.access.timeout };
-        let fails_at = Instant::now() + timeout.unwrap_or_default();
-        let mut may_notice = !self.has_noticed;
+        let deadline = Instant::now() + timeout.unwrap_or_default();
+        let mut may_report_wait = !self.has_reported_wait;
         loop {
             let consumer = &mut self.consumer;
             let next = async {
@@ -143,13 +144,13 @@ impl Member<'_> {
             };
             tokio::select! {
                 biased;
-                _ = self.stops.next() => return Ok(None),
-                () = sleep_until(progress_at + NOTICE_AFTER), if may_notice => {
-                    may_notice = false;
-                    self.notice_missing_partitions();
+                _ = self.stop_signals.next() => return Ok(None),
+                () = sleep_until(progress_at + NOTICE_AFTER), if may_report_wait => {
+                    may_report_wait = false;
+                    self.report_missing_partitions();
                 }
                 next = next => return Ok(Some(next)),
-                () = sleep_until(fails_at), if timeout.is_some() => {
+                () = sleep_until(deadline), if timeout.is_some() => {
                     return Err(Failure(format!(
                         "no records arrived within --timeout: see `group describe {} {}`",
                         self.group.escape_debug(),
@@ -161,9 +162,9 @@ impl Member<'_> {
     }
 
     /// Says that the member waits for the group, unless it only waits for records.
-    fn notice_missing_partitions(&mut self) {
+    fn report_missing_partitions(&mut self) {
         if self.consumer.partitions().is_empty() || !(self.options.follow || self.owns_all()) {
-            self.has_noticed = true;
+            self.has_reported_wait = true;
             eprintln!(
                 "waiting for group {:?} to assign partitions; other members keep theirs until they hand them over or their leases expire",
                 self.group
@@ -183,7 +184,7 @@ impl Member<'_> {
         loop {
             let ended = tokio::select! {
                 biased;
-                _ = self.stops.next() => {
+                _ = self.stop_signals.next() => {
                     self.printer.stop();
                     self.printer.ended(LAST_RECORD_TIMEOUT).await.map(|_| Some(false))
                 }
@@ -199,7 +200,7 @@ impl Member<'_> {
     }
 
     /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether it has waited.
-    async fn may_take_over(&mut self) -> Result<bool, Failure> {
+    async fn wait_for_takeover(&mut self) -> Result<bool, Failure> {
         let own = self.consumer.partitions();
         if self.owns_all() {
             return Ok(false);
@@ -207,9 +208,9 @@ impl Member<'_> {
         let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
         let others = rows.iter().filter(|row| own.binary_search(&row.partition).is_err());
         let lag: u64 = others.filter_map(|row| row.lag).sum();
-        if lag > 0 && Instant::now() < self.takes_over_by {
+        if lag > 0 && Instant::now() < self.takeover_deadline {
             return Ok(tokio::select! {
-                _ = self.stops.next() => false,
+                _ = self.stop_signals.next() => false,
                 () = sleep(OTHERS_INTERVAL) => true,
             });
         }

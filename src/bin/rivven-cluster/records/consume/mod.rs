@@ -21,8 +21,8 @@ use tokio::time::sleep;
 use self::position_file::PositionFile;
 use self::printing::Printer;
 use self::retries::Retries;
-use super::Form;
-use super::stall::Needed;
+use super::OutputFormat;
+use super::stall::NeededPartitions;
 use super::start::Start;
 use crate::access::Access;
 use crate::output::Failure;
@@ -30,13 +30,13 @@ use crate::output::Failure;
 /// Number of empty answers before the end after which a run without `--follow` fails.
 const EMPTY_ANSWERS_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The same after a denial.
-const DENIED_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY_AFTER_DENIAL: Duration = Duration::from_secs(2);
 /// Time for which a node holds a read of `--follow` while the partition has no new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// How often a position is stored.
-const STORED_EVERY: Duration = Duration::from_secs(1);
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Print the committed records of a topic, one per line.
 #[derive(clap::Args)]
@@ -69,7 +69,7 @@ pub struct ConsumeOptions {
     /// Resume from the position in this file, and update it.
     ///
     /// Delivery is at least once: after a crash, some records may be printed again, but none is skipped.
-    #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::new_path())]
     position: Option<PathBuf>,
     /// Join this consumer group, which stores its positions in the cluster.
     ///
@@ -135,11 +135,11 @@ impl ConsumeOptions {
         self.last.map_or(self.from, Start::Last)
     }
 
-    fn form(&self) -> Form {
+    fn format(&self) -> OutputFormat {
         match (self.json, self.base64) {
-            (true, _) => Form::Json,
-            (false, true) => Form::Exact,
-            (false, false) => Form::Value,
+            (true, _) => OutputFormat::Json,
+            (false, true) => OutputFormat::Lossless,
+            (false, false) => OutputFormat::Value,
         }
     }
 }
@@ -154,7 +154,7 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
             None => consume_alone(options, partitions.clone(), retries).await,
         }
     };
-    let needed = Needed { partitions: &partitions, topic: &options.topic, only: options.partition };
+    let needed = NeededPartitions { partitions: &partitions, topic: &options.topic, only: options.partition };
     let ended = needed.while_reading(read).await;
     client.close();
     ended
@@ -174,12 +174,16 @@ async fn consume_alone(
     if file.is_empty() {
         check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.start()).await?;
     }
-    let added = options.on_deletion.start_of_unread();
+    let start_of_added = options.on_deletion.start_of_unread();
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    if file.is_empty() && options.position.is_some() && may_end_early && options.start() != Start::At(added) {
+    if file.is_empty()
+        && options.position.is_some()
+        && may_end_early
+        && options.start() != Start::At(start_of_added)
+    {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
         for number in numbers.clone() {
-            file.note(find_start(&partitions, topic, number, options.start()).await?);
+            file.record(find_start(&partitions, topic, number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(64);
@@ -190,7 +194,7 @@ async fn consume_alone(
         });
         let (consumer, from) = match id.and_then(|id| file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => (Consumer::new(partitions.clone(), topic, number, added), from),
+            None => (Consumer::new(partitions.clone(), topic, number, start_of_added), from),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, retries };
@@ -199,8 +203,8 @@ async fn consume_alone(
     // A partition that the file does not know was added since. All its records are new.
     let from = (file.is_empty() || options.partition.is_some()).then_some(options.start());
     let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
-    let mut printer = Printer::start(options.form(), options.count)?;
-    let mut ticks = tokio::time::interval(STORED_EVERY);
+    let mut printer = Printer::start(options.format(), options.count)?;
+    let mut ticks = tokio::time::interval(STORE_INTERVAL);
     let ended = loop {
         tokio::select! {
             biased;
@@ -233,13 +237,13 @@ async fn print(
     (position, records, _memory): Read,
 ) -> Result<bool, Failure> {
     if records.is_empty() {
-        file.note(position);
+        file.record(position);
         return Ok(true);
     }
     printer.begin(position.partition().number, records);
     loop {
-        let ended = printer.ended(STORED_EVERY).await;
-        file.note(position.before(printer.written()));
+        let ended = printer.ended(STORE_INTERVAL).await;
+        file.record(position.before(printer.written()));
         match ended? {
             Some(continues) => return Ok(continues),
             None => file.write()?,
@@ -309,20 +313,20 @@ impl Reader {
             self.consumer.seek(StartAt::Latest);
         }
         let mut wait = Duration::ZERO;
-        let mut empty = 0;
-        while self.follows || empty < EMPTY_ANSWERS_MAX {
+        let mut empty_answers = 0;
+        while self.follows || empty_answers < EMPTY_ANSWERS_MAX {
             let (consumed, reservation) = match self.consumer.next_in(&memory, wait).await {
                 Ok(read) => read,
                 Err(failure) => {
-                    wait = wait.min(PAUSE);
+                    wait = wait.min(RETRY_DELAY);
                     self.resume_after(failure).await?;
                     end = end.min(self.find_end().await?);
                     continue;
                 }
             };
             self.retries.succeeded();
-            wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { PAUSE };
-            empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
+            wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
+            empty_answers = if consumed.is_empty() { empty_answers.saturating_add(1) } else { 0 };
             let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
                 continue;
             };
@@ -398,11 +402,11 @@ impl Reader {
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
     async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
-        if let Some(denial) = failure.denial().filter(|denial| self.retries.outlasts(*denial)) {
+        if let Some(denial) = failure.denial().filter(|denial| self.retries.should_retry(*denial)) {
             if self.retries.is_new(Some(denial)) {
                 eprintln!("cannot read partition {}, retrying: {failure}", self.number);
             }
-            sleep(DENIED_PAUSE).await;
+            sleep(RETRY_DELAY_AFTER_DENIAL).await;
             return Ok(());
         }
         let ConsumeFailure::TooLate(reason) = &failure else {
@@ -415,7 +419,7 @@ impl Reader {
         if self.retries.is_new(None) {
             eprintln!("cannot read partition {}, retrying: {reason}", self.number);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
         Ok(())
     }
 }

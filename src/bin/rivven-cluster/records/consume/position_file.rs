@@ -68,7 +68,7 @@ impl PositionFile {
     pub fn position(&self, id: PartitionId) -> Option<RecordPosition> {
         let offset = Offset::new(*self.partitions.get(&id.number)?);
         let fits =
-            |whole: &&RecordPosition| (whole.partition().number, whole.offset()) == (id.number, offset);
+            |stored: &&RecordPosition| (stored.partition().number, stored.offset()) == (id.number, offset);
         Some(
             self.logs
                 .get(&id.number)
@@ -78,7 +78,7 @@ impl PositionFile {
         )
     }
 
-    pub fn note(&mut self, position: RecordPosition) {
+    pub fn record(&mut self, position: RecordPosition) {
         let number = position.partition().number;
         self.has_changed |= self.logs.get(&number) != Some(&position);
         self.partitions.insert(number, position.offset().value());
@@ -118,13 +118,15 @@ fn writable_target(path: &Path) -> io::Result<PathBuf> {
 
 /// Replaces a file atomically.
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let beside = path.with_added_extension("new");
-    let mut file = File::create(&beside)?;
+    let temporary = path.with_added_extension("new");
+    let mut file = File::create(&temporary)?;
     // Some file systems have no permissions.
     let _ = std::fs::metadata(path).and_then(|old| file.set_permissions(old.permissions()));
-    let replaced =
-        file.write_all(content).and_then(|()| file.sync_data()).and_then(|()| std::fs::rename(&beside, path));
-    replaced.inspect_err(|_| drop(std::fs::remove_file(&beside)))
+    let replaced = file
+        .write_all(content)
+        .and_then(|()| file.sync_data())
+        .and_then(|()| std::fs::rename(&temporary, path));
+    replaced.inspect_err(|_| drop(std::fs::remove_file(&temporary)))
 }
 
 /// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.

@@ -18,12 +18,12 @@ use tokio::time::timeout;
 
 use crate::output;
 use crate::output::Failure;
-use crate::records::{Form, add_line};
+use crate::records::{OutputFormat, add_line};
 
 /// Bytes that a pipe with room takes without blocking (`PIPE_BUF` on Linux).
-const PIECE_BYTES: usize = 4096;
+const CHUNK_BYTES: usize = 4096;
 /// Time for which the thread waits for room before it checks whether it is to stop.
-const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 type Job = (u32, Vec<Consumed>, oneshot::Sender<Result<bool, Failure>>);
 
@@ -34,37 +34,37 @@ pub struct Printer {
     /// Result of the batch in progress, and the offset of its first record.
     running: Option<(oneshot::Receiver<Result<bool, Failure>>, Offset)>,
     /// Number of records that may still be printed.
-    left: u64,
+    remaining: u64,
 }
 
 #[derive(Default)]
 struct Shared {
     /// Offset after the last record that was written completely.
     written: AtomicU64,
-    stops: AtomicBool,
+    should_stop: AtomicBool,
 }
 
 impl Printer {
-    pub fn start(form: Form, count: Option<u64>) -> Result<Printer, Failure> {
+    pub fn start(format: OutputFormat, count: Option<u64>) -> Result<Printer, Failure> {
         let (jobs, queue) = std::sync::mpsc::channel::<Job>();
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
         // The process does not wait for this thread, which a terminal can block.
         std::thread::Builder::new().name("rivven output".to_owned()).spawn(move || {
             for (partition, records, done) in queue {
-                let _ = done.send(own.print(partition, &records, form));
+                let _ = done.send(own.print(partition, &records, format));
             }
         })?;
-        Ok(Printer { jobs, shared, running: None, left: count.unwrap_or(u64::MAX) })
+        Ok(Printer { jobs, shared, running: None, remaining: count.unwrap_or(u64::MAX) })
     }
 
     /// Begins to print records. There must be at least one.
     pub fn begin(&mut self, partition: u32, mut records: Vec<Consumed>) {
         let first = records[0].offset;
         let (done, result) = oneshot::channel();
-        records.truncate(to_usize(self.left));
+        records.truncate(to_usize(self.remaining));
         self.shared.written.store(first.value(), Ordering::Release);
-        self.shared.stops.store(false, Ordering::Release);
+        self.shared.should_stop.store(false, Ordering::Release);
         let _ = self.jobs.send((partition, records, done));
         self.running = Some((result, first));
     }
@@ -76,38 +76,38 @@ impl Printer {
 
     /// Makes the thread stop after the record that it is writing.
     pub fn stop(&self) {
-        self.shared.stops.store(true, Ordering::Release);
+        self.shared.should_stop.store(true, Ordering::Release);
     }
 
-    /// Waits up to `patience` until the batch has ended. Then returns whether more records may follow: the pipe is open, and the
+    /// Waits up to `wait_limit` until the batch has ended. Then returns whether more records may follow: the pipe is open, and the
     /// total is not reached. This is cancel safe.
-    pub async fn ended(&mut self, patience: Duration) -> Result<Option<bool>, Failure> {
-        let Some((result, first)) = &mut self.running else { return Ok(Some(self.left > 0)) };
+    pub async fn ended(&mut self, wait_limit: Duration) -> Result<Option<bool>, Failure> {
+        let Some((result, first)) = &mut self.running else { return Ok(Some(self.remaining > 0)) };
         let first = *first;
-        let Ok(result) = timeout(patience, result).await else { return Ok(None) };
+        let Ok(result) = timeout(wait_limit, result).await else { return Ok(None) };
         self.running = None;
-        self.left -= self.written().value() - first.value();
-        Ok(Some(result?? && self.left > 0))
+        self.remaining -= self.written().value() - first.value();
+        Ok(Some(result?? && self.remaining > 0))
     }
 }
 
 impl Shared {
     /// Returns `false` if the output is closed.
-    fn print(&self, partition: u32, records: &[Consumed], form: Form) -> Result<bool, Failure> {
-        let mut piece = Vec::new();
+    fn print(&self, partition: u32, records: &[Consumed], format: OutputFormat) -> Result<bool, Failure> {
+        let mut chunk = Vec::new();
         let mut end = 0;
         for record in records {
-            let before = piece.len();
-            add_line(&mut piece, partition, record, form)?;
-            if before > 0 && piece.len() > PIECE_BYTES {
-                match self.write(&piece[..before], end) {
-                    Ok(true) => piece.drain(..before),
-                    stopped => return Ok(output::note(stopped.map(drop))),
+            let before = chunk.len();
+            add_line(&mut chunk, partition, record, format)?;
+            if before > 0 && chunk.len() > CHUNK_BYTES {
+                match self.write(&chunk[..before], end) {
+                    Ok(true) => chunk.drain(..before),
+                    stopped => return Ok(output::check_write(stopped.map(drop))),
                 };
             }
             end = record.offset.next().value();
         }
-        Ok(output::note(self.write(&piece, end).map(drop)))
+        Ok(output::check_write(self.write(&chunk, end).map(drop)))
     }
 
     /// Writes the lines before the offset `end`. Returns `false` if it was stopped before the first byte.
@@ -115,12 +115,12 @@ impl Shared {
         let out = io::stdout();
         let mut rest = lines;
         while !rest.is_empty() {
-            let has_room = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&WAIT));
-            if rest.len() == lines.len() && self.stops.load(Ordering::Acquire) {
+            let has_room = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&POLL_TIMEOUT));
+            if rest.len() == lines.len() && self.should_stop.load(Ordering::Acquire) {
                 return Ok(false);
             }
             match has_room.and_then(|ready| {
-                if ready == 0 { Ok(0) } else { write(&out, &rest[..rest.len().min(PIECE_BYTES)]) }
+                if ready == 0 { Ok(0) } else { write(&out, &rest[..rest.len().min(CHUNK_BYTES)]) }
             }) {
                 Ok(length) => rest = &rest[length..],
                 Err(Errno::INTR | Errno::AGAIN) => {}

@@ -25,7 +25,7 @@ impl Retries {
     }
 
     /// Returns whether the command waits until this denial ends.
-    pub(super) fn outlasts(&self, denial: DenialKind) -> bool {
+    pub(super) fn should_retry(&self, denial: DenialKind) -> bool {
         self.follows && (self.was_permitted || denial != DenialKind::Permission)
     }
 

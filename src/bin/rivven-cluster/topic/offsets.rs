@@ -12,11 +12,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Maximum time to wait for the offsets of a partition.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Offsets of a partition.
 #[derive(Clone, Serialize)]
-pub(super) struct Extent {
+pub(super) struct PartitionOffsets {
     pub(super) start: Offset,
     pub(super) high_watermark: Offset,
     end: Offset,
@@ -24,7 +24,7 @@ pub(super) struct Extent {
     pub(super) lag: SortedMap<NodeId, u64>,
 }
 
-impl Extent {
+impl PartitionOffsets {
     /// Returns the number of committed records.
     pub(super) fn records(&self) -> u64 {
         self.high_watermark.value().saturating_sub(self.start.value())
@@ -32,22 +32,22 @@ impl Extent {
 }
 
 /// Returns the offsets of each partition whose leader answers. It asks all leaders in parallel.
-pub(super) async fn extents(
+pub(super) async fn fetch_offsets(
     manager: Arc<PartitionManager>,
     name: String,
-) -> Result<Vec<Option<Extent>>, PartitionError> {
+) -> Result<Vec<Option<PartitionOffsets>>, PartitionError> {
     let count = manager.partitions(&name)?;
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for number in 0..count {
         let mut consumer = Consumer::new(manager.clone(), &name, number, StartAt::Earliest);
-        asked.spawn(async move { (number, timeout(PATIENCE, consumer.offsets()).await) });
+        requests.spawn(async move { (number, timeout(TIMEOUT, consumer.offsets()).await) });
     }
     let mut all = vec![None; to_usize(count)];
-    for (number, answer) in asked.join_all().await {
+    for (number, answer) in requests.join_all().await {
         let Ok(Ok(Offsets { start, high_watermark, end, followers })) = answer else { continue };
         let behind = |(node, has): (NodeId, Offset)| (node, end.value().saturating_sub(has.value()));
         let lag = followers.into_iter().map(behind).collect();
-        all[to_usize(number)] = Some(Extent { start, high_watermark, end, lag });
+        all[to_usize(number)] = Some(PartitionOffsets { start, high_watermark, end, lag });
     }
     Ok(all)
 }

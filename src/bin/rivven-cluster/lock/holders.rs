@@ -56,18 +56,19 @@ pub async fn describe(lease: &Lease, command: &[OsString]) {
 /// Prints the holders and waiters of a lock.
 pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
     let client = access.client()?;
-    let places: Vec<QueueEntry> = client.lock_places(name).await?.into_iter().map(QueueEntry::from).collect();
+    let entries: Vec<QueueEntry> =
+        client.lock_places(name).await?.into_iter().map(QueueEntry::from).collect();
     client.close();
     if json {
-        print_json(&places)?;
+        print_json(&entries)?;
     }
-    if places.is_empty() {
+    if entries.is_empty() {
         if !json {
             eprintln!("lock {name:?} is free");
         }
         return Ok(ExitCode::from(ABSENT));
     }
-    for place in places.iter().filter(|_| !json) {
+    for place in entries.iter().filter(|_| !json) {
         let state = match place {
             QueueEntry { holds: true, shared: false, .. } => "held",
             QueueEntry { holds: true, shared: true, .. } => "shared",
