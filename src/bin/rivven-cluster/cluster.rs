@@ -40,7 +40,7 @@ pub struct SoftStateChange {
 pub struct Cluster {
     /// Path of the executable of the nodes.
     program: PathBuf,
-    /// Words in front of it, such as the command line of a profiler.
+    /// Command line that precedes it, such as the command line of a profiler.
     wrapper: Vec<OsString>,
     directory: tempfile::TempDir,
     authority: Authority,

@@ -51,23 +51,18 @@ pub fn read_client(path: &Path) -> Result<ClientFile, Failure> {
 
 /// Returns the directory in which a command sets up a node, so that `run` finds it with the same `--config`.
 pub fn directory_of(config: &Path) -> Result<&Path, Failure> {
-    config.parent().filter(|_| config.ends_with("node.yaml")).ok_or_else(|| {
-        Failure(format!(
+    match config.parent() {
+        Some(directory) if config.ends_with("node.yaml") => Ok(directory),
+        _ => Err(Failure(format!(
             "{}: the file of a new node must be named node.yaml; change --config or RIVVEN_CONFIG",
             config.display()
-        ))
-    })
-}
-
-/// Reads the settings of a file.
-pub fn settings(path: &Path) -> Result<(Settings, Runnable), Failure> {
-    let NodeFile { settings, runnable, .. } = read(path)?;
-    Ok((settings, runnable))
+        ))),
+    }
 }
 
 /// Reads the settings of a file, and the certificate of its node.
 pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
-    let (settings, runnable) = settings(path)?;
+    let NodeFile { settings, runnable, .. } = read(path)?;
     let files = runnable.tls.files();
     let credentials = settings.credentials(path, &files)?;
     Ok((settings, runnable, credentials))
@@ -79,10 +74,14 @@ pub fn files_of(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
     if ClientFile::is_at(key_stem) {
         return CredentialFiles::single(key_stem);
     }
-    let with = |ending: &str| -> PathBuf { key_stem.with_added_extension(ending) };
+
     let adjacent_ca = key_stem.with_file_name("ca.pem");
     let authority = if !tls.ca.exists() && adjacent_ca.exists() { adjacent_ca } else { tls.ca.clone() };
-    CredentialFiles { authority, certificate: with("pem"), key: with("key") }
+    CredentialFiles {
+        authority,
+        certificate: key_stem.with_added_extension("pem"),
+        key: key_stem.with_added_extension("key"),
+    }
 }
 
 /// Returns the path of the operator's certificate and key for a configuration file, without `.pem` and `.key`.

@@ -36,13 +36,16 @@ struct Target {
 }
 
 fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
-    let folder = rack.into_iter().fold(folder, NodeFolder::with_rack);
+    let folder = match rack {
+        Some(rack) => folder.with_rack(rack),
+        None => folder,
+    };
     if is_learner { folder.as_learner() } else { folder }
 }
 
 impl Target {
     fn open(&self, is_learner: bool, runs_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
-        if let Some(address) = self.metrics.filter(|_| runs_here) {
+        if runs_here && let Some(address) = self.metrics {
             check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
         }
         let directory = match &self.folder {
@@ -205,12 +208,16 @@ fn describe(joined: &Joined) -> Vec<String> {
                 None if silent_voters.is_empty() && kept.is_empty() => None,
                 None => Some("It replaces no member.".to_owned()),
             };
-            let silent = silent_voters.iter().filter(|_| replaces.is_none()).map(|voter| {
-                format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards.")
-            });
-            let kept =
-                kept.iter().map(|path| format!("Files of the former node are kept in {}.", path.display()));
-            role.into_iter().chain(silent).chain(kept).collect()
+            let mut lines = Vec::from_iter(role);
+            if replaces.is_none() {
+                for voter in silent_voters {
+                    lines.push(format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards."));
+                }
+            }
+            for path in kept {
+                lines.push(format!("Files of the former node are kept in {}.", path.display()));
+            }
+            lines
         }
         Joined::Unconfirmed(_, reason) => {
             vec![format!("Nothing was changed, and the cluster has not confirmed this node: {reason}.")]
@@ -238,7 +245,8 @@ impl Unattended {
     }
 
     async fn join(&self, path: &Path) -> Result<(), Failure> {
-        let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
+        let Some(token_file) = &self.token_file else { return Ok(()) };
+        let Some(address) = &self.address else { return Ok(()) };
         let folder =
             with_placement(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
         let mut reported = String::new();
@@ -294,17 +302,11 @@ impl Unattended {
                 "the node keeps its address {stored}; to use {address}, change advertise_address in {path}"
             );
         }
-        for (is_ignored, flag, key) in [
-            (self.rack.is_some() && self.rack != settings.rack, "--rack", "rack"),
-            (
-                self.metrics.is_some() && self.metrics != settings.metrics_address,
-                "--metrics",
-                "metrics_address",
-            ),
-        ] {
-            if is_ignored {
-                tracing::warn!("{flag} applies only while a node is set up; change {key} in {path}");
-            }
+        if self.rack.is_some() && self.rack != settings.rack {
+            tracing::warn!("--rack applies only while a node is set up; change rack in {path}");
+        }
+        if self.metrics.is_some() && self.metrics != settings.metrics_address {
+            tracing::warn!("--metrics applies only while a node is set up; change metrics_address in {path}");
         }
         if self.learner && settings.votes {
             tracing::warn!(
@@ -324,7 +326,8 @@ fn read_token(path: &Path) -> Result<JoinToken, Failure> {
     let read = || {
         let bytes = if path == Path::new("-") {
             let mut bytes = Vec::new();
-            std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)?
+            std::io::stdin().read_to_end(&mut bytes)?;
+            bytes
         } else {
             std::fs::read(path)?
         };

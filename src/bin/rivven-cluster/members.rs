@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::access::{Access, id};
 use crate::confirm::Confirmation;
-use crate::file::settings;
+
 use crate::output::{Failure, print_json};
 use crate::removal::Consequences;
 use crate::waiting::announced;
@@ -141,7 +141,9 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
     };
     let (client, members) = reach_leader(&access.as_operator()).await?;
     let consequences = warn_of_removals(&client, &members, &steps).await?;
-    if let Some(confirmation) = confirmation.filter(|_| !consequences.losses.is_empty()) {
+    if !consequences.losses.is_empty()
+        && let Some(confirmation) = confirmation
+    {
         confirmation
             .ask("The removal is permanent, and the cluster loses the records that no other member has.")?;
     }
@@ -274,7 +276,7 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let access = Access { config: options.config.clone(), operator: None, timeout: options.timeout };
-    let node = settings(&options.config)?.0.node_id;
+    let node = crate::file::read(&options.config)?.settings.node_id;
     let (client, members) = reach_leader(&access).await?;
     let steps = vec![Step::Remove(node)];
     warn_of_removals(&client, &members, &steps).await?;

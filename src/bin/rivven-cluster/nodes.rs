@@ -118,8 +118,11 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
     }
     // Without partitions, nodes report what they support only when it matters.
     let has_partitions = access.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
-    let supported = metadata.nodes().map(|(_, record)| record.features).min().filter(|_| has_partitions);
-    let to = supported.unwrap_or(FEATURE_LEVEL);
+    let supported = metadata.nodes().map(|(_, record)| record.features).min();
+    let to = match supported {
+        Some(level) if has_partitions => level,
+        _ => FEATURE_LEVEL,
+    };
     if raise && to > from {
         announced("all nodes to report the level that they support", client.raise_feature_level_to(to))
             .await?;

@@ -48,7 +48,10 @@ impl DataDirOptions {
     }
 
     pub fn find(&self) -> Result<(PathBuf, Owner), Failure> {
-        if let (Some(path), Some(cluster), Some(node)) = (&self.data_dir, &self.cluster, self.node) {
+        if let Some(path) = &self.data_dir
+            && let Some(cluster) = &self.cluster
+            && let Some(node) = self.node
+        {
             return Ok((path.clone(), Owner { cluster: cluster.clone(), node }));
         }
         let (settings, runnable, credentials) = load(&self.config)?;
@@ -214,8 +217,10 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     if let Some(snapshot) = &durable.snapshot {
         ClusterState::restore(&snapshot.state)?;
     }
-    let (batches, bytes) = survey.sizes.values().fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
-    if let bits @ 1.. = survey.corrected_bits {
+    let batches: usize = survey.sizes.values().map(|(batches, _)| batches).sum();
+    let bytes: u64 = survey.sizes.values().map(|(_, bytes)| bytes).sum();
+    if survey.corrected_bits > 0 {
+        let bits = survey.corrected_bits;
         let path = path.display();
         return Err(Failure(format!(
             "{path} is damaged: flipped bits in records: {bits}; they are corrected when they are read, but check the disk"

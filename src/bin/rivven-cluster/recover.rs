@@ -106,10 +106,11 @@ const NAMED_MAX: usize = 20;
 /// Lists partitions, up to [`NAMED_MAX`].
 pub fn list_partitions(partitions: &[(String, u32)]) -> String {
     let first = partitions.iter().take(NAMED_MAX).map(|(topic, number)| format!("{topic}/{number}"));
-    let list_partitions = first.collect::<Vec<_>>().join(", ");
-    match partitions.len().checked_sub(NAMED_MAX) {
-        Some(more @ 1..) => format!("{list_partitions} and {more} more"),
-        Some(0) | None => list_partitions,
+    let names = first.collect::<Vec<_>>().join(", ");
+    if partitions.len() > NAMED_MAX {
+        format!("{names} and {} more", partitions.len() - NAMED_MAX)
+    } else {
+        names
     }
 }
 

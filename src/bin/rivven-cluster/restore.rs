@@ -74,18 +74,8 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     let config =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
     let Some(from) = &options.from else { return abandon(&config) };
-    let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
-    // An error here is either reported by the restore itself, or says less than the error of the restore.
-    let keep_from_starting = || match &existing {
-        Some(file) => file.begin_restore().ok()?.then(|| file.runnable.data_dir.clone()),
-        // Without a CA, `init` is the next step.
-        None if config.ends_with("node.yaml")
-            && (options.authority.is_some() || config.with_file_name("authority").exists()) =>
-        {
-            folder_of(&config).ok()?.begin_restore().ok()?.then(|| config.with_file_name("data"))
-        }
-        None => None,
-    };
+    let existing = if config.exists() { Some(NodeFile::read(&config)?) } else { None };
+    let keep_from_starting = || mark_unfinished(options, &config, existing.as_ref());
     // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
     if options.yes {
         keep_from_starting();
@@ -101,6 +91,23 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
             None => reason,
         })),
     }
+}
+
+/// Keeps the node from starting without data. Returns its data directory if that is marked now.
+///
+/// An error here is either reported by the restore itself, or says less than the error of the restore.
+fn mark_unfinished(options: &Options, config: &Path, existing: Option<&NodeFile>) -> Option<PathBuf> {
+    if let Some(file) = existing {
+        let is_marked = file.begin_restore().ok()?;
+        return is_marked.then(|| file.runnable.data_dir.clone());
+    }
+    // Without a CA, `init` is the next step.
+    let has_authority = options.authority.is_some() || config.with_file_name("authority").exists();
+    if !config.ends_with("node.yaml") || !has_authority {
+        return None;
+    }
+    let is_marked = folder_of(config).ok()?.begin_restore().ok()?;
+    is_marked.then(|| config.with_file_name("data"))
 }
 
 fn abandon(config: &Path) -> Result<(), Failure> {
@@ -139,7 +146,7 @@ fn confirm_and_restore(
     existing: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
     let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
-    let configured = existing.filter(|_| !options.sets_node_up());
+    let configured = if options.sets_node_up() { None } else { existing };
     let open = || {
         let input = BufReader::new(input(from).map_err(|error| input_error(&error))?);
         let backup = Backup::read(input).map_err(|error| input_error(&error))?;

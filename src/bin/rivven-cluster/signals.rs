@@ -21,14 +21,14 @@ impl Signals {
     pub fn listen(kinds: &[SignalKind]) -> io::Result<Signals> {
         let always = [SignalKind::interrupt(), SignalKind::terminate()];
         let ignored = ignored();
-        let is_handled =
-            |kind: &&SignalKind| always.contains(kind) || ignored >> (kind.as_raw_value() - 1) & 1 == 0;
-        kinds
-            .iter()
-            .filter(is_handled)
-            .map(|kind| Ok((*kind, signal(*kind)?)))
-            .collect::<io::Result<_>>()
-            .map(Signals)
+        let mut signals = Vec::new();
+        for &kind in kinds {
+            let is_ignored = ignored & (1 << (kind.as_raw_value() - 1)) != 0;
+            if always.contains(&kind) || !is_ignored {
+                signals.push((kind, signal(kind)?));
+            }
+        }
+        Ok(Signals(signals))
     }
 
     /// Waits for the next signal.
@@ -45,7 +45,12 @@ impl Signals {
     /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
     pub async fn repeated(&mut self) {
         let first = Instant::now();
-        while self.next().await == SignalKind::hangup() || first.elapsed() < DEBOUNCE_TIME {}
+        loop {
+            let kind = self.next().await;
+            if kind != SignalKind::hangup() && first.elapsed() >= DEBOUNCE_TIME {
+                return;
+            }
+        }
     }
 }
 

@@ -56,9 +56,10 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
     let status = status
         .map_err(|_| Failure(format!("tried {address} for {} s: {last_error}", wait_limit.as_secs_f64())))?;
-    let machine =
-        timeout(wait_limit, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
-    let machine = machine.filter(|_| status.raft.is_some());
+    let machine = match timeout(wait_limit, client.state_machine_status(&address)).await {
+        Ok(Ok(machine)) if status.raft.is_some() => machine,
+        _ => None,
+    };
     let health = timeout(wait_limit, client.health(&address)).await;
     client.close();
     let health = health.map_err(|_| "no answer in time".to_owned());

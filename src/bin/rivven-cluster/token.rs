@@ -129,7 +129,8 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
                 }
             }
             Err(error) if follows => {
-                if std::mem::replace(&mut reported, error.to_string()) != reported {
+                if reported != error.to_string() {
+                    reported = error.to_string();
                     eprintln!("cannot sign, retrying: {error}");
                 }
             }

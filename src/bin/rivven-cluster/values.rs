@@ -23,10 +23,11 @@ pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> R
     if time.subsec_nanos() > 0 {
         return Err(QuantityError::Fraction("seconds").to_string());
     }
-    let seconds = Some(time.as_secs()).filter(|seconds| (MIN..=MAX).contains(seconds));
-    seconds
-        .and_then(|seconds| seconds.try_into().ok())
-        .ok_or_else(|| format!("{text} is not in {MIN}..={MAX} seconds"))
+    let seconds = time.as_secs();
+    match seconds.try_into() {
+        Ok(parsed) if (MIN..=MAX).contains(&seconds) => Ok(parsed),
+        _ => Err(format!("{text} is not in {MIN}..={MAX} seconds")),
+    }
 }
 
 /// Like [`seconds`], for a time that is usually long. Warns if days or months were probably meant.

@@ -34,7 +34,7 @@ pub async fn wait_until_applied(
     let target = target.map(|target| target.max(LogIndex::new(min_index)));
     loop {
         let reached = applied(operator, cluster).await.into_iter().all(|index| index >= target);
-        if let Some(target) = target.filter(|_| reached) {
+        if reached && let Some(target) = target {
             return Ok(target);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

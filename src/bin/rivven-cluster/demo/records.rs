@@ -54,10 +54,18 @@ pub struct Audited {
 /// Answers that the callers received.
 #[derive(Default)]
 struct ProduceResults {
-    /// Partition, caller, number and offset of each acknowledged record, in the order of each caller.
-    acknowledged: Vec<(u32, u64, u64, Offset)>,
+    /// In the order of each caller.
+    acknowledged: Vec<Acknowledged>,
     unknown: Vec<u64>,
     slowest: Duration,
+}
+
+struct Acknowledged {
+    partition: u32,
+    caller: u64,
+    /// Serial number of the record, which is also its value.
+    number: u64,
+    offset: Offset,
 }
 
 /// Load and failures for the topic.
@@ -97,7 +105,10 @@ pub async fn run(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let leader = partitions.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
-        let victim = leader.ok().filter(|_| round == 0).unwrap_or_else(|| rng.between(1, 4));
+        let victim = match leader {
+            Ok(leader) if round == 0 => leader,
+            _ => rng.between(1, 4),
+        };
         inject_fault(cluster, victim, round > 0 && rng.chance(1, 2), bar).await?;
         let in_sync = wait_until_in_sync(&partitions);
         within_time(TIMEOUT, "a node to be in sync again", in_sync).await?;
@@ -176,7 +187,7 @@ async fn produce(
             Ok(written) => {
                 let offset =
                     written.offset.ok_or_else(|| lost("a record was acknowledged without an offset"))?;
-                outcomes.acknowledged.push((partition, caller, number, offset));
+                outcomes.acknowledged.push(Acknowledged { partition, caller, number, offset });
             }
             Err(ProduceFailure::Unknown(_)) => outcomes.unknown.push(number),
             Err(error) => return Err(error.into()),
@@ -194,9 +205,8 @@ async fn audit(
 ) -> Result<Audited, Failure> {
     let mut found = SortedMap::new();
     for number in 0..PARTITIONS {
-        let records_of_partition =
-            outcomes.acknowledged.iter().filter(|(partition, ..)| *partition == number);
-        let end = records_of_partition.map(|(.., offset)| offset.plus(1)).max().unwrap_or_default();
+        let records_of_partition = outcomes.acknowledged.iter().filter(|record| record.partition == number);
+        let end = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
         for name in cluster.peer_names().values() {
             let id = partitions.route(TOPIC, RouteBy::Partition(number))?.partition;
@@ -214,7 +224,7 @@ async fn audit(
         }
     }
     let mut last = SortedMap::new();
-    for (partition, caller, number, offset) in &outcomes.acknowledged {
+    for Acknowledged { partition, caller, number, offset } in &outcomes.acknowledged {
         if found.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
             return Err(lost(&format!("record {number} is not at offset {offset} of partition {partition}")));
         }
@@ -252,7 +262,7 @@ async fn read(
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {
                 for batch in batches {
                     let all = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
-                    log.extend(all.map(|(record, offset)| (batch.first.plus(offset), record.value.to_vec())));
+                    log.extend(all.map(|(record, index)| (batch.first.plus(index), record.value.to_vec())));
                 }
             }
             Ok(Reply::Told(Err(PartitionRequestError::OutOfRange { .. }))) => {

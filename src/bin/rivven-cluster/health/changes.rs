@@ -36,11 +36,13 @@ impl Changes {
         if let Ok(health) = &survey.health {
             self.compare_members(health, &mut events);
             let current = leadership(health);
-            match self.leadership.replace(current.clone()) {
-                Some(before) if before != current => events.push(current),
-                Some(_) => {}
+            match &self.leadership {
+                // The first answer only sets the baseline.
                 None => events.clear(),
+                Some(before) if *before != current => events.push(current.clone()),
+                Some(_) => {}
             }
+            self.leadership = Some(current);
         }
         let has_leader = survey.health.as_ref().is_ok_and(|health| health.leader.is_some());
         self.compare_problems(problems, has_leader, &mut events);

@@ -55,7 +55,9 @@ impl Screen {
         for (shown, problem) in problems.iter().enumerate() {
             let mut next = text::finding(problem);
             let remaining = problems.len() - shown;
-            if shown > 0 && lines.len() + next.len() + usize::from(remaining > 1) > rows_for_problems {
+            // If more problems follow, one line must stay free to say so.
+            let reserved = if remaining > 1 { 1 } else { 0 };
+            if shown > 0 && lines.len() + next.len() + reserved > rows_for_problems {
                 lines.push(format!("{}: see `health`", counted(remaining, "more finding")));
                 break;
             }

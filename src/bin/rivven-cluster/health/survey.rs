@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
-use rivven_cluster::node::Status;
+use rivven_cluster::node::{Status, Vitals};
 use rivven_cluster::partition::metadata::NodeState;
 use rivven_cluster::quic::{Client, ClientError, ClusterHealth, MemberHealth};
 use serde::Serialize;
@@ -120,13 +120,24 @@ fn has_missed_a_node(health: &Result<ClusterHealth, Outage>) -> bool {
     }
 }
 
+/// Returns the used part of the file system, as `df` does.
+pub fn disk_percent(vitals: &Vitals) -> Option<u128> {
+    let used = u128::from(vitals.disk_used_bytes?);
+    let total = used + u128::from(vitals.disk_free_bytes?);
+    (total > 0).then(|| (used * 100).div_ceil(total))
+}
+
 impl State {
     pub fn of(health: &ClusterHealth, member: &MemberHealth) -> State {
         let record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
         let has_replicas = || Placement::of(health, member.node).is_some_and(|it| it.replicas > 0);
+        if member.status.is_none() {
+            return State::Down;
+        }
+        if member.not_ready.is_some() {
+            return State::Unready;
+        }
         match record {
-            _ if member.status.is_none() => State::Down,
-            _ if member.not_ready.is_some() => State::Unready,
             Some(record) if record.is_draining && has_replicas() => State::Draining,
             Some(record) if record.is_draining => State::Drained,
             Some(record) if record.state == NodeState::Fenced => State::Fenced,

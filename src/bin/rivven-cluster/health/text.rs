@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use rivven_cluster::id::PeerName;
-use rivven_cluster::node::{Part, Vitals};
+use rivven_cluster::node::Part;
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
-use super::failures;
 use super::problems::{Finding, Severity};
-use super::survey::{Placement, State, Survey};
+use super::survey::{Placement, State, Survey, disk_percent};
 use crate::plural::counted;
 
 const COLUMNS_MAX: usize = 100;
@@ -65,7 +64,7 @@ pub fn finding(finding: &Finding) -> Vec<String> {
 
 pub fn verdict(survey: &Survey) -> Vec<String> {
     let Ok(health) = &survey.health else { return vec!["healthy: no".to_owned()] };
-    let mut tolerates = format!("tolerates: {}", failures(health.tolerated_failures));
+    let mut tolerates = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
     let needed = health.members.iter().find_map(|member| Some((member.node, member.stop_obstacle.as_ref()?)));
     if let Some((node, obstacle)) = needed
         && health.leader.is_some()
@@ -158,13 +157,6 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
     ]
 }
 
-/// Returns the used part of the file system, as `df` does.
-pub fn disk_percent(vitals: &Vitals) -> Option<u128> {
-    let used = u128::from(vitals.disk_used_bytes?);
-    let total = used + u128::from(vitals.disk_free_bytes?);
-    (total > 0).then(|| (used * 100).div_ceil(total))
-}
-
 fn short_number(number: u64) -> String {
     match number {
         ..10_000 => number.to_string(),
@@ -174,9 +166,10 @@ fn short_number(number: u64) -> String {
 }
 
 fn short_time(time: Duration) -> String {
-    match time.as_micros().div_ceil(100) {
-        tenths @ ..100 => format!("{}.{}ms", tenths / 10, tenths % 10),
-        tenths @ 100..100_000 => format!("{}ms", tenths / 10),
+    let tenths_of_ms = time.as_micros().div_ceil(100);
+    match tenths_of_ms {
+        ..100 => format!("{}.{}ms", tenths_of_ms / 10, tenths_of_ms % 10),
+        100..100_000 => format!("{}ms", tenths_of_ms / 10),
         100_000.. => format!("{}s", time.as_secs()),
     }
 }

@@ -27,15 +27,20 @@ pub(super) async fn get(
         }
         return Ok(ExitCode::from(ABSENT));
     };
-    let value = &found.1.value[..];
+    let (_, entry) = found;
+    let value = &entry.value[..];
     match format.encoding() {
         Some(encoding) => {
             // The history has no versions, and nodes of earlier releases do not count them.
             let version = if at.is_none() { client.version(bytes(key)).await.ok() } else { None };
             print_json(&encoding.key(found).with_version(version))?;
         }
-        None if raw => _ = print_bytes(value),
-        None => _ = print_bytes(&line(&[value])),
+        None if raw => {
+            print_bytes(value);
+        }
+        None => {
+            print_bytes(&line(&[value]));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

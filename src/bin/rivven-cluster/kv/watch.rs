@@ -45,15 +45,17 @@ pub(super) async fn watch(
         let changes = match next {
             Ok(changes) => changes,
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                if !core::mem::replace(&mut is_behind, true) {
+                if !is_behind {
                     eprintln!(
                         "some changes are missing because the history was compacted; printing the current value of every key"
                     );
                 }
+                is_behind = true;
                 continue;
             }
             Err(error) if matches!(error, ClientError::Unavailable(_)) || error.denial().is_some() => {
-                if reported.replace(error.denial()) != Some(error.denial()) {
+                if reported != Some(error.denial()) {
+                    reported = Some(error.denial());
                     eprintln!("cannot watch, retrying: {error}");
                 }
                 sleep(RETRY_INTERVAL).await;

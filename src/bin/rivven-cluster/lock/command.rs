@@ -84,7 +84,9 @@ impl Running {
         let Some(guard) = self.guard() else { return };
         if descendants(guard).is_empty() {
             // The guard has not started the command yet. It ends by the signal, and never starts it.
-            let _ = Pid::from_raw(guard).map(|guard| kill_process(guard, signal));
+            if let Some(guard) = Pid::from_raw(guard) {
+                let _ = kill_process(guard, signal);
+            }
             return;
         }
         let refusing = signal_descendants(guard, signal);

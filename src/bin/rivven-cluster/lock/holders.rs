@@ -61,14 +61,16 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
     client.close();
     if json {
         print_json(&entries)?;
+    } else if entries.is_empty() {
+        eprintln!("lock {name:?} is free");
+    } else {
+        print_entries(&entries);
     }
-    if entries.is_empty() {
-        if !json {
-            eprintln!("lock {name:?} is free");
-        }
-        return Ok(ExitCode::from(ABSENT));
-    }
-    for place in entries.iter().filter(|_| !json) {
+    Ok(if entries.is_empty() { ExitCode::from(ABSENT) } else { ExitCode::SUCCESS })
+}
+
+fn print_entries(entries: &[QueueEntry]) {
+    for place in entries {
         let state = match place {
             QueueEntry { holds: true, shared: false, .. } => "held",
             QueueEntry { holds: true, shared: true, .. } => "shared",
@@ -80,5 +82,4 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
             None => println!("{state}\ttoken {}\t{}", place.token, program.escape_debug()),
         }
     }
-    Ok(ExitCode::SUCCESS)
 }

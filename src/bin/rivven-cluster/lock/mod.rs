@@ -32,7 +32,7 @@ use self::command::{Running, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
 use self::holders::describe;
 use crate::access::Access;
-use crate::file::settings;
+
 use crate::kv::{ABSENT, bytes, print_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
@@ -212,7 +212,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
             None if ClientFile::is_at(&access.config) => {
                 access.cluster()?.credentials.sender().principal.to_string().into()
             }
-            None => settings(&access.config)?.1.advertise_address.to_string().into(),
+            None => crate::file::read(&access.config)?.runnable.advertise_address.to_string().into(),
         };
         hold(access, name, &LockKind::Leadership(value), lease_options, command).await
     };
@@ -359,10 +359,11 @@ impl Wait<'_> {
             };
             if matches!(failure, ClientError::LeaseLost | ClientError::SessionExpired) {
                 eprintln!("the lease was lost before {:?} was free: waiting again", self.name);
-            } else if let (ClientError::Unavailable(reason) | ClientError::Unknown(reason), true) =
-                (&failure, has_connected)
+            } else if has_connected
+                && let ClientError::Unavailable(reason) | ClientError::Unknown(reason) = &failure
             {
-                if !core::mem::replace(&mut is_outage_reported, true) {
+                if !is_outage_reported {
+                    is_outage_reported = true;
                     eprintln!("the cluster is unavailable, still waiting for {:?}: {reason}", self.name);
                 }
             } else {

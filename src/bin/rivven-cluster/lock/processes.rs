@@ -62,7 +62,8 @@ fn read_ps() -> ChildrenByParent {
 /// Notes a process whose status begins with its state and its parent, unless it has ended.
 fn insert_process(tree: &mut ChildrenByParent, process: i32, status: &str) {
     let mut fields = status.split_whitespace();
-    if let (Some(state), Some(Ok(parent))) = (fields.next(), fields.next().map(str::parse))
+    if let Some(state) = fields.next()
+        && let Some(Ok(parent)) = fields.next().map(str::parse)
         && !state.starts_with('Z')
     {
         tree.entry(parent).or_default().push(process);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rivven_cluster::access::{CertificateId, Principal};
-use rivven_cluster::config::ClientFile;
+use rivven_cluster::config::{ClientFile, NodeFile};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Credentials};
@@ -72,7 +72,8 @@ impl Issuance {
         if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
-        if let (Some(new), Some(old)) = (until, date(previous.expires))
+        if let Some(new) = until
+            && let Some(old) = date(previous.expires)
             && new < old
         {
             let new = new.date();
@@ -122,7 +123,7 @@ impl Issuance {
         // Reading a pipe would block.
         let has_content = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
         let has_content = has_content && !is_standard_output(&path);
-        let earlier = has_content.then(|| ClientFile::read(&path).ok()).flatten();
+        let earlier = if has_content { ClientFile::read(&path).ok() } else { None };
         let earlier = earlier.filter(|file| file.credentials.identity() == credentials.identity());
         let previous = earlier.as_ref().map(|file| file.credentials.sender());
         if has_content && previous.is_none_or(|holder| holder.principal != name) {
@@ -156,9 +157,12 @@ impl Issuance {
         cluster: &Cluster,
         credentials: &Credentials,
     ) -> Result<(PathBuf, Replaced), Failure> {
-        let node =
-            cluster.node.as_ref().filter(|node| Caller::Node(node.settings.node_id) == self.name.role());
-        let Some(node) = node.filter(|_| self.out.is_none() && self.addresses.is_empty()) else {
+        let is_renewal = |node: &&NodeFile| {
+            Caller::Node(node.settings.node_id) == self.name.role()
+                && self.out.is_none()
+                && self.addresses.is_empty()
+        };
+        let Some(node) = cluster.node.as_ref().filter(is_renewal) else {
             return Err(Failure(format!(
                 "a node gets its certificate with `join`, or with `certs`; to renew that of {}, pass its file as --config, \
                  without --out and --address",

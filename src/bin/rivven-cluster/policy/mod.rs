@@ -215,8 +215,8 @@ async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
 async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), Failure> {
     let policy = client.policy().await?;
     let own = |name: Principal| policy.clients().find(|(other, _)| **other == name).map(|(_, grants)| grants);
-    if let Some(held) =
-        own(*name).or_else(|| own(Caller::Client.into())).filter(|_| name.role() == Caller::Client)
+    if name.role() == Caller::Client
+        && let Some(held) = own(*name).or_else(|| own(Caller::Client.into()))
         && let Some(missing) =
             grants.arguments().find(|argument| !argument.iter().any(|it| held.contains(it)))
     {

@@ -155,9 +155,10 @@ pub(super) async fn rows(
                 stored.filter(|stored| consumer.partition().is_none_or(|id| id == stored.partition()));
             let position = stored.map(|stored| stored.offset());
             let end = log.as_ref().map(|log| log.high_watermark.value());
-            let lag = log
-                .zip(end)
-                .map(|(log, end)| end.saturating_sub(log.start.max(position.unwrap_or_default()).value()));
+            let lag = log.map(|log| {
+                let next = log.start.max(position.unwrap_or_default());
+                log.high_watermark.value().saturating_sub(next.value())
+            });
             Row { partition, position: position.map(Offset::value), end, lag, owner }
         });
     }
@@ -184,10 +185,12 @@ async fn describe(
     }
     println!("{:>9} {:>12} {:>12} {:>12}  owner", "partition", "position", "end", "lag");
     for Row { partition, position, end, lag, owner } in rows {
-        let [position, end, lag] =
-            [position, end, lag].map(|number| number.map_or("-".to_owned(), |number| number.to_string()));
+        let cell = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
         println!(
-            "{partition:>9} {position:>12} {end:>12} {lag:>12}  {}",
+            "{partition:>9} {:>12} {:>12} {:>12}  {}",
+            cell(position),
+            cell(end),
+            cell(lag),
             owner.as_deref().unwrap_or("-").escape_debug()
         );
     }

@@ -72,7 +72,11 @@ fn separator(text: &str) -> Result<String, String> {
     let mut separator = String::new();
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
-        let escaped = match letters.as_str().chars().next().filter(|_| letter == '\\') {
+        if letter != '\\' {
+            separator.push(letter);
+            continue;
+        }
+        let escaped = match letters.clone().next() {
             Some('t') => Some('\t'),
             Some('0') => Some('\0'),
             Some('\\') => Some('\\'),
@@ -141,7 +145,9 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             Some(sent) = sends.join_next() => {
                 let (number, result) = sent?;
                 tally.record(number, result.map_err(|failure| failure.to_string()));
-                notice_at = notice_at.and(Some(Instant::now() + NOTICE_AFTER));
+                if notice_at.is_some() {
+                    notice_at = Some(Instant::now() + NOTICE_AFTER);
+                }
             }
             line = lines.next(), if ended.is_none() && sends.len() < IN_FLIGHT_MAX => {
                 let line = match line {
@@ -171,7 +177,10 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             else => break,
         }
     }
-    if let (Some(separator), false) = (&options.key_separator, has_key || number == 0) {
+    if !has_key
+        && number > 0
+        && let Some(separator) = &options.key_separator
+    {
         eprintln!("no line contains the separator {separator:?}, so no record has a key");
     }
     println!(
@@ -242,9 +251,10 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.input.read_until(b'\n', &mut self.line).await?;
         let mut line = core::mem::take(&mut self.line);
-        if line.pop_if(|last| *last == b'\n').is_none() && line.is_empty() {
+        if line.is_empty() {
             return Ok(None);
         }
+        line.pop_if(|last| *last == b'\n');
         Ok(Some(line))
     }
 }

@@ -44,7 +44,8 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.find()?;
     let folder = SystemFolder::look(&path)?;
     let number = |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
-    let last = folder.list()?.iter().filter_map(number).max().filter(|last| *last > 0 && !options.present);
+    let last = folder.list()?.iter().filter_map(number).max();
+    let last = if options.present { None } else { last.filter(|last| *last > 0) };
     let prefix = options.damaged.or(last).map(|number| format!("damaged.{number}.")).unwrap_or_default();
     let mut store = Salvage::read(folder, &owner, &prefix)?;
     let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
@@ -91,6 +92,7 @@ fn describe(log: &Log<()>) -> String {
     let mut at = log.start();
     let mut remaining = 0;
     let mut gaps = String::new();
+    // An empty batch at the end reveals a gap before it.
     for (first, end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
         if at < first {
             gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);

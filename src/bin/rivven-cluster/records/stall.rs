@@ -98,12 +98,19 @@ impl NeededPartitions<'_> {
 
     /// Asks each leader for the offsets of its partition with the smallest ISR, and names one that does not tell them.
     async fn silent_leader(&self) -> Option<String> {
+        // The ISR size and the number of that partition, for each leader.
         let mut weakest = BTreeMap::new();
-        self.find(|number, partition, _| -> Option<()> {
-            let candidate = (partition.in_sync.len(), number);
-            let chosen = weakest.entry(partition.leader?).or_insert(candidate);
-            *chosen = candidate.min(*chosen);
-            None
+        self.partitions.with_metadata(|metadata| {
+            let Some((_, topic)) = metadata.topic_named(self.topic) else { return };
+            for (number, partition) in (0..).zip(&topic.partitions) {
+                if self.includes(number)
+                    && let Some(leader) = partition.leader
+                {
+                    let candidate = (partition.in_sync.len(), number);
+                    let chosen = weakest.entry(leader).or_insert(candidate);
+                    *chosen = candidate.min(*chosen);
+                }
+            }
         });
         let mut probes = JoinSet::new();
         for (leader, (_, number)) in weakest {
@@ -120,13 +127,15 @@ impl NeededPartitions<'_> {
         }))
     }
 
+    fn includes(&self, number: u32) -> bool {
+        self.only.is_none_or(|only| only == number)
+    }
+
     /// Returns the first result of `visit`, which gets each partition with its number and its minimum ISR size.
     fn find<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
         self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(self.topic)?;
-            let mut needed = (0..)
-                .zip(&topic.partitions)
-                .filter(|(number, _)| self.only.is_none_or(|only| only == *number));
+            let mut needed = (0..).zip(&topic.partitions).filter(|(number, _)| self.includes(*number));
             needed.find_map(|(number, partition)| {
                 visit(number, partition, partition.min_in_sync(topic.spec.min_in_sync))
             })

@@ -64,7 +64,7 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>
     let mut elections = Vec::new();
     for (number, partition) in (0..).zip(&record.partitions) {
         let is_named = options.partitions.contains(&number);
-        if let (Some(leader), true) = (partition.leader, is_named) {
+        if is_named && let Some(leader) = partition.leader {
             println!("partition {number}: node {leader} leads it, so no election is needed");
         }
         if partition.leader.is_some() || !(is_named || options.partitions.is_empty()) {

@@ -59,7 +59,8 @@ async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<u64, Fail
         consumer.seek(StartAt::Offset(Offset::new(next)));
         match consumer.next_batches(Duration::ZERO).await {
             Err(ConsumeFailure::Damaged { .. }) => low = next,
-            read => high = read.map(|_| next)?,
+            Err(failure) => return Err(failure.into()),
+            Ok(_) => high = next,
         }
     }
     Ok(high)

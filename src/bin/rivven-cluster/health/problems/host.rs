@@ -8,7 +8,7 @@ use rivven_cluster::quic::ClusterHealth;
 
 use super::{Finding, Severity, nodes, renewal};
 use crate::clock::rounded_duration;
-use crate::health::text::disk_percent;
+use crate::health::survey::disk_percent;
 
 /// Least difference between two clocks that is reported, in seconds. Nodes report whole seconds.
 const SKEW_MIN: u64 = 5;
@@ -39,7 +39,8 @@ pub fn examine(health: &ClusterHealth, now: u64, findings: &mut Vec<Finding>) {
             let next = "stop any copy of these nodes; if a disk has reverted to an older state, `member remove` its node, and `join` it again";
             findings.push(Finding::note("data_lost", message, next).about(node));
         }
-        if let Some(percent @ DISK_NOTICE..) = disk_percent(vitals)
+        if let Some(percent) = disk_percent(vitals)
+            && percent >= DISK_NOTICE
             && !vitals.is_disk_full
         {
             let free = vitals.disk_free_bytes.unwrap_or(0) >> 20;

@@ -106,7 +106,10 @@ pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let machines = health.members.iter().filter_map(|member| member.machine.as_ref());
     // A replacement takes the address of its predecessor.
     let is_replaced = |node: &NodeId| health.pending_joins.iter().any(|join| join.replaces.contains(node));
-    let is_intended = |conflict: &AddressConflict| matches!(conflict, AddressConflict::Shared { first, second, .. } if is_replaced(first) || is_replaced(second));
+    let is_intended = |conflict: &AddressConflict| {
+        let AddressConflict::Shared { first, second, .. } = conflict else { return false };
+        is_replaced(first) || is_replaced(second)
+    };
     let conflicts = machines.flat_map(|machine| &machine.address_conflicts);
     let conflicts = conflicts.filter(|conflict| !is_intended(conflict)).map(ToString::to_string);
     for conflict in conflicts.collect::<BTreeSet<_>>() {
@@ -123,13 +126,9 @@ pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
 
 fn pending(health: &ClusterHealth, join: &PendingJoin) -> Finding {
     let node = join.node;
+    let stuck = join.replaces.iter().find_map(|former| stuck_replacement(health, *former));
     let next = match join.stage {
-        JoinStage::Retirement
-            if let Some(next) =
-                join.replaces.iter().find_map(|former| stuck_replacement(health, *former)) =>
-        {
-            next
-        }
+        JoinStage::Retirement if let Some(next) = stuck => next,
         JoinStage::Certificate => format!("`token sign --authority DIR`, or `member cancel {node}`"),
         JoinStage::Start => format!("`run` on its host, or `member cancel {node}`"),
         JoinStage::Replicas => "wait; `plan show` has the progress".to_owned(),

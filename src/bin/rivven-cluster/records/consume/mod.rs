@@ -122,8 +122,14 @@ impl OnDeletion {
     }
 }
 
-/// Records of one partition, the position after them, and the memory that they take.
-type Read = (RecordPosition, Vec<Consumed>, Reservation);
+/// Records that were read from one partition.
+struct Read {
+    /// The position after the records.
+    position: RecordPosition,
+    records: Vec<Consumed>,
+    /// Counts the records against the client's memory budget until they are printed.
+    _memory: Reservation,
+}
 
 impl ConsumeOptions {
     /// Returns whether the command commits before it ends by a signal.
@@ -231,11 +237,8 @@ async fn consume_alone(
 }
 
 /// Prints records, and notes the position after those that were written. Returns whether more may follow.
-async fn print(
-    printer: &mut Printer,
-    file: &mut PositionFile,
-    (position, records, _memory): Read,
-) -> Result<bool, Failure> {
+async fn print(printer: &mut Printer, file: &mut PositionFile, read: Read) -> Result<bool, Failure> {
+    let Read { position, records, _memory } = read;
     if records.is_empty() {
         file.record(position);
         return Ok(true);
@@ -258,10 +261,11 @@ async fn find_start(
     number: u32,
     mut from: Start,
 ) -> Result<RecordPosition, Failure> {
-    if let Start::At(at @ StartAt::Offset(offset)) = from
-        && Consumer::new(partitions.clone(), topic, number, at).offsets().await?.high_watermark < offset
-    {
-        from = Start::At(StartAt::Latest);
+    if let Start::At(StartAt::Offset(offset)) = from {
+        let mut consumer = Consumer::new(partitions.clone(), topic, number, StartAt::Offset(offset));
+        if consumer.offsets().await?.high_watermark < offset {
+            from = Start::At(StartAt::Latest);
+        }
     }
     Ok(from.position(partitions, topic, number).await?)
 }
@@ -309,7 +313,9 @@ impl Reader {
     async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<Read>) -> Result<(), Failure> {
         self.seek_start().await?;
         let mut end = self.find_end().await?;
-        if matches!((self.from, end), (Some(Start::At(StartAt::Offset(from))), Some(end)) if end < from) {
+        if let Some(Start::At(StartAt::Offset(from))) = self.from
+            && end.is_some_and(|end| end < from)
+        {
             self.consumer.seek(StartAt::Latest);
         }
         let mut wait = Duration::ZERO;
@@ -327,13 +333,14 @@ impl Reader {
             self.retries.succeeded();
             wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
             empty_answers = if consumed.is_empty() { empty_answers.saturating_add(1) } else { 0 };
-            let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
+            if !self.consumer.is_checked() {
                 continue;
-            };
+            }
+            let Some(position) = self.consumer.position() else { continue };
             self.from = None;
-            if sender.send((position.clone(), consumed, reservation)).await.is_err()
-                || end.is_some_and(|end| end <= position.offset())
-            {
+            let is_at_end = end.is_some_and(|end| end <= position.offset());
+            let sent = sender.send(Read { position, records: consumed, _memory: reservation }).await;
+            if sent.is_err() || is_at_end {
                 return Ok(());
             }
         }

@@ -67,15 +67,12 @@ impl PositionFile {
     /// Returns the position for the number of this partition. It may be one in an earlier topic of the same name.
     pub fn position(&self, id: PartitionId) -> Option<RecordPosition> {
         let offset = Offset::new(*self.partitions.get(&id.number)?);
-        let fits =
-            |stored: &&RecordPosition| (stored.partition().number, stored.offset()) == (id.number, offset);
-        Some(
-            self.logs
-                .get(&id.number)
-                .filter(fits)
-                .cloned()
-                .unwrap_or_else(|| RecordPosition::new(id, offset)),
-        )
+        match self.logs.get(&id.number) {
+            Some(stored) if stored.partition().number == id.number && stored.offset() == offset => {
+                Some(stored.clone())
+            }
+            _ => Some(RecordPosition::new(id, offset)),
+        }
     }
 
     pub fn record(&mut self, position: RecordPosition) {
@@ -88,7 +85,10 @@ impl PositionFile {
     /// Replaces the file, if the position has changed.
     pub fn write(&mut self) -> Result<(), Failure> {
         let has_changed = core::mem::take(&mut self.has_changed);
-        let Some(path) = self.path.as_ref().filter(|_| has_changed) else { return Ok(()) };
+        if !has_changed {
+            return Ok(());
+        }
+        let Some(path) = &self.path else { return Ok(()) };
         let json = serde_json::to_vec(self)?;
         let written = match std::fs::metadata(path) {
             // A device such as `/dev/null` must stay what it is.
@@ -126,7 +126,10 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         .write_all(content)
         .and_then(|()| file.sync_data())
         .and_then(|()| std::fs::rename(&temporary, path));
-    replaced.inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+    if replaced.is_err() {
+        let _ = std::fs::remove_file(&temporary);
+    }
+    replaced
 }
 
 /// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.

@@ -115,13 +115,16 @@ impl Shared {
         let out = io::stdout();
         let mut rest = lines;
         while !rest.is_empty() {
-            let has_room = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&POLL_TIMEOUT));
+            let writable = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&POLL_TIMEOUT));
             if rest.len() == lines.len() && self.should_stop.load(Ordering::Acquire) {
                 return Ok(false);
             }
-            match has_room.and_then(|ready| {
-                if ready == 0 { Ok(0) } else { write(&out, &rest[..rest.len().min(CHUNK_BYTES)]) }
-            }) {
+            let written = match writable {
+                Ok(0) => continue,
+                Ok(_) => write(&out, &rest[..rest.len().min(CHUNK_BYTES)]),
+                Err(error) => Err(error),
+            };
+            match written {
                 Ok(length) => rest = &rest[length..],
                 Err(Errno::INTR | Errno::AGAIN) => {}
                 Err(error) => return Err(error.into()),

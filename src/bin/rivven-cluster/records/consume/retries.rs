@@ -9,8 +9,14 @@ pub(super) struct Retries {
     follows: bool,
     /// Whether the command has had its grants. One that never had them is a mistake, and fails.
     was_permitted: bool,
-    /// The failure that was reported last: an outage, or a denial.
-    reported: Option<Option<DenialKind>>,
+    /// The failure that was reported last.
+    reported: Option<Cause>,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Cause {
+    Outage,
+    Denial(DenialKind),
 }
 
 impl Retries {
@@ -31,13 +37,17 @@ impl Retries {
 
     /// Records a failure, and returns whether it differs from the last one.
     pub(super) fn is_new(&mut self, denial: Option<DenialKind>) -> bool {
-        self.reported.replace(denial) != Some(denial)
+        let cause = denial.map_or(Cause::Outage, Cause::Denial);
+        let is_new = self.reported != Some(cause);
+        self.reported = Some(cause);
+        is_new
     }
 }
 
 async fn is_permitted(client: &Client, topic: &str, group: Option<&str>) -> bool {
     let Ok(grants) = client.own_grants().await else { return false };
-    let (Some(grants), caller) = (grants, Caller::Client.into()) else { return true };
+    let Some(grants) = grants else { return true };
+    let caller = Caller::Client.into();
     let has = |access, resource, name| {
         Permissions::new(&caller, &grants).require_name(access, resource, name).is_ok()
     };
