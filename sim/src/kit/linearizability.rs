@@ -83,7 +83,10 @@ pub fn linearizable_calls(
             None => undecided = Some(Undecided { key }),
         }
     }
-    undecided.map_or(Ok(Ok(())), Err)
+    match undecided {
+        Some(undecided) => Err(undecided),
+        None => Ok(Ok(())),
+    }
 }
 
 /// An operation on a register.
@@ -98,8 +101,7 @@ struct Step {
 /// The calls and returns on a register in order of time, as a linked list from which operations can be removed.
 struct Search<'a> {
     steps: &'a [Step],
-    /// Index of the operation, and whether the event is its call.
-    events: Vec<(usize, bool)>,
+    events: Vec<Event>,
     /// Next event of each event, and of the head of the list, which has the last index. `previous` is the reverse.
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -107,25 +109,33 @@ struct Search<'a> {
     returns: Vec<usize>,
 }
 
+/// The call or the return of an operation.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Event {
+    at: u64,
+    is_return: bool,
+    /// Index of the operation.
+    step: usize,
+}
+
 type State = Option<String>;
 
 impl Search<'_> {
     fn new(steps: &[Step]) -> Search<'_> {
-        let mut events: Vec<(u64, bool, usize)> = Vec::new();
+        let mut events = Vec::new();
         for (number, step) in steps.iter().enumerate() {
             // At the same instant, calls come before returns. Operations that only touch count as concurrent.
-            events.push((step.called, false, number));
-            events.push((step.returned, true, number));
+            events.push(Event { at: step.called, is_return: false, step: number });
+            events.push(Event { at: step.returned, is_return: true, step: number });
         }
         events.sort_unstable();
         let mut returns = vec![0; steps.len()];
-        for (place, (_, is_return, number)) in events.iter().enumerate() {
-            if *is_return {
-                returns[*number] = place;
+        for (place, event) in events.iter().enumerate() {
+            if event.is_return {
+                returns[event.step] = place;
             }
         }
         let count = events.len();
-        let events = events.into_iter().map(|(_, is_return, number)| (number, !is_return)).collect();
         // The head has the index `count`. It comes before the first event and after the last one.
         let next = (1..=count).chain([0]).collect();
         let previous = core::iter::once(count).chain(0..count).collect();
@@ -144,8 +154,8 @@ impl Search<'_> {
             if self.next[head] == head || self.steps.is_empty() {
                 return Some(true);
             }
-            let (number, is_call) = if at == head { (0, false) } else { self.events[at] };
-            if is_call {
+            if at != head && !self.events[at].is_return {
+                let number = self.events[at].step;
                 if let Some(after) = explain(&self.steps[number].action, &state) {
                     flip(&mut taken, number);
                     if tried.insert((taken.clone(), after.clone())) {
@@ -161,7 +171,7 @@ impl Search<'_> {
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
             let Some((place, before)) = path.pop() else { return Some(false) };
-            let (number, _) = self.events[place];
+            let number = self.events[place].step;
             flip(&mut taken, number);
             state = before;
             self.put_back(place, number);

@@ -104,13 +104,15 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
             stage.settles(player.node());
         }
     }
+    let final_state = player.node().standing();
+    let (_, recorded_state) = undisturbed(flight, flight.steps.len());
     let mut branched = Branched {
         lost: lost.clone(),
         at: at.saturating_since(begins),
         parting: None,
         unread: 0,
         broken: None,
-        standings: [player.node().standing(), undisturbed(flight, flight.steps.len()).1],
+        standings: [final_state, recorded_state],
     };
     let Some((number, difference)) = parted else { return Ok(branched) };
     let now = stage.now;
@@ -125,7 +127,7 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         }
         world.run(ends.min(now + SPAN_MAX) + turn.then)
     });
-    branched.broken = ran.and_then(|result| result).err();
+    branched.broken = ran.flatten().err();
     branched.standings[0] = world.node.standing();
     branched.unread = world.disk.unread;
     Ok(branched)
@@ -167,7 +169,7 @@ fn built_after(flight: &Flight, step: usize) -> Bytes {
     built.unwrap_or_default()
 }
 
-/// Returns an input that the branch gets from the recording. Those of the recorded disk are not among them.
+/// Returns the input of a step with its time, unless it is a result of the recorded disk.
 fn by_others(step: &Step) -> Option<(Instant, Input)> {
     let Step::Input(now, input) = step else { return None };
     (!is_of_disk(input)).then(|| (*now, input.clone()))
@@ -247,7 +249,9 @@ impl Disk {
 
     fn take(&mut self) -> Option<Input> {
         let (_, input) = self.due.pop_front()?;
-        self.unread += usize::from(matches!(input, Input::Read { .. }));
+        if matches!(input, Input::Read { .. }) {
+            self.unread += 1;
+        }
         Some(input)
     }
 }

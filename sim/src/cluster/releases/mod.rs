@@ -120,7 +120,7 @@ impl Release {
 }
 
 impl Turn {
-    /// Replaces the state by that after the next call. What was not taken yet stays.
+    /// Takes the state of `next`, and appends its outputs and results to those that are still pending.
     pub(crate) fn follow(&mut self, mut next: Turn) {
         self.outputs.append(&mut next.outputs);
         self.results.append(&mut next.results);
@@ -143,12 +143,12 @@ impl ReleasedNode {
                 release.program.display()
             )
         });
-        let stdin = child.stdin.take().map(BufWriter::new).expect("it was requested");
-        let stdout = child.stdout.take().map(BufReader::new).expect("it was requested");
+        let stdin = child.stdin.take().map(BufWriter::new).expect("stdin is piped");
+        let stdout = child.stdout.take().map(BufReader::new).expect("stdout is piped");
         ReleasedNode { child, stdin, stdout }
     }
 
-    /// Sends a value and waits for the answer.
+    /// Sends a request and waits for the response.
     fn ask<T: serde::de::DeserializeOwned>(&mut self, what: &impl serde::Serialize) -> T {
         let answer = protocol::write(&mut self.stdin, what).and_then(|()| protocol::read(&mut self.stdout));
         answer.unwrap_or_else(|error| panic!("the node of the release has ended: {error}"))

@@ -119,14 +119,15 @@ impl Shard {
 pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardError> {
     let mut by_number = SortedMap::new();
     for shard in shards {
-        let number = shard.order.shard.0;
+        let (number, _) = shard.order.shard;
         if by_number.insert(number, shard).is_some() {
             return Err(ShardError::Twice(number));
         }
     }
     let (first, example) = by_number.first_key_value().ok_or(ShardError::Nothing)?;
     let whole = |shard: &Shard| {
-        let order = Order { shard: (1, shard.order.shard.1), jobs: 1, ..shard.order.clone() };
+        let (_, shard_count) = shard.order.shard;
+        let order = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
         (shard.commit.clone(), order)
     };
     let (commit, order) = whole(example);
@@ -138,10 +139,10 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
             return Err(ShardError::CutShort(*number));
         }
     }
-    let of = order.shard.1;
-    let missing: Vec<u64> = (1..=of).filter(|number| !by_number.contains_key(number)).collect();
+    let (_, shard_count) = order.shard;
+    let missing: Vec<u64> = (1..=shard_count).filter(|number| !by_number.contains_key(number)).collect();
     if !missing.is_empty() {
-        return Err(ShardError::Missing { missing, of });
+        return Err(ShardError::Missing { missing, of: shard_count });
     }
     let mut sum = Summary::default();
     let mut took = Duration::ZERO;

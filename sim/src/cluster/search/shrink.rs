@@ -47,7 +47,8 @@ pub fn shrink_in_parallel(
 }
 
 fn failure(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
-    Some((report.violation.filter(|found| found.rule == rule)?, report.simulated))
+    let violation = report.violation?;
+    (violation.rule == rule).then_some((violation, report.simulated))
 }
 
 /// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.

@@ -101,7 +101,7 @@ pub struct Summary {
     /// Pairs of features that have met in a run.
     #[serde(default)]
     pub meetings: Meetings,
-    /// What the rules have judged, and the exemptions that have applied.
+    /// How often each rule was checked, and the exemptions that have applied.
     #[serde(default)]
     pub tally: Tally,
     /// Kinds of faults in any of the plans.
@@ -176,7 +176,7 @@ impl Summary {
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
 
-    /// Returns the rules that have judged in too few runs, each with the number that it needs.
+    /// Returns the rules that were checked in too few runs, each with the number that it needs.
     pub fn idle_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
         let mut idle = self.tally.idle_rules(self.seeds, world);
         idle.retain(|(rule, _)| !self.ignored.contains(rule));

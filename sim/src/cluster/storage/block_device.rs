@@ -165,6 +165,7 @@ impl Device {
         lock(&self.reuse).remapped_bytes > 0
     }
 
+    /// Charges the space of the device to the disk that it shares with its files.
     fn measure(&self) {
         self.files.set_beside(self.allocated_bytes());
     }
@@ -193,9 +194,10 @@ impl Device {
     pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
         let order = core::mem::take(&mut *lock(&self.order));
         let done = below(random, order.len() + self.files.pending() + 1);
-        let own = order.iter().enumerate().filter(|(own, of_files)| own + *of_files < done).count();
-        let mut loss = lock(&self.disk).cut_after(own, cut, random);
-        loss += self.files.cut_after(done - own, cut, &mut random.clone());
+        let device_done =
+            order.iter().enumerate().filter(|(index, file_changes)| index + *file_changes < done).count();
+        let mut loss = lock(&self.disk).cut_after(device_done, cut, random);
+        loss += self.files.cut_after(done - device_done, cut, &mut random.clone());
         self.measure();
         loss
     }
@@ -249,13 +251,17 @@ impl Device {
         for _ in 0..flips {
             let anywhere = below(random, image.len());
             let in_use = below(random, used.len().max(1));
-            let place = used.get(in_use).copied().filter(|_| random.chance(3, 4)).unwrap_or(anywhere);
+            let place = match used.get(in_use) {
+                Some(&place) if random.chance(3, 4) => place,
+                _ => anywhere,
+            };
             let bit = 1 << random.below(8);
             lock(&self.disk).change(|file| file.flip(place, bit));
         }
         flips
     }
 
+    /// Locks the disk, unless the process of this handle has ended.
     fn reachable(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
         let disk = lock(&self.disk);
         if disk.ended == self.attachment {
@@ -285,11 +291,12 @@ impl Device {
     /// Returns the offset at which a write ends up. A misdirected write stays inside the file, as on a real disk.
     fn directed(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
-        let room = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
-        let Some(by) = disk.disk_faults.misdirects_by.filter(|_| room > 0) else { return offset };
-        disk.disk_faults.misdirects_by = None;
-        let by = to_usize(by);
-        (offset / PAGE_BYTES + by) % room * PAGE_BYTES
+        let pages = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
+        if pages == 0 {
+            return offset;
+        }
+        let Some(shift) = disk.disk_faults.misdirects_by.take() else { return offset };
+        (offset / PAGE_BYTES + to_usize(shift)) % pages * PAGE_BYTES
     }
 }
 

@@ -137,6 +137,11 @@ pub struct DiskFaults {
 }
 
 impl DiskFaults {
+    /// Checks for a fault that the disk reports as an error.
+    pub(crate) fn causes_errors(self) -> bool {
+        self.is_full || self.is_unreadable || self.fails_next_sync
+    }
+
     /// Combines the faults of both.
     #[must_use]
     pub fn or(self, other: DiskFaults) -> DiskFaults {

@@ -89,7 +89,10 @@ impl Content {
         let pages = Arc::make_mut(&mut self.pages);
         pages.resize(length.div_ceil(PAGE_BYTES), Bytes::from_static(&ZEROS));
         let used = length % PAGE_BYTES;
-        if let Some(last) = pages.last_mut().filter(|_| length < self.length && used > 0) {
+        if length < self.length
+            && used > 0
+            && let Some(last) = pages.last_mut()
+        {
             let mut new = BytesMut::from(&last[..]);
             new[used..].fill(0);
             *last = new.freeze();
@@ -131,7 +134,7 @@ fn pages_of(range: &Range<usize>) -> Range<usize> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
 }
 
-/// Returns the part of a page that belongs to a range of the file: its place in the page, and in the range.
+/// Returns the part of a page that belongs to a range of the file: its offsets in the page, and in the range.
 fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
     let first = page * PAGE_BYTES;
     let begin = range.start.max(first);

@@ -75,8 +75,15 @@ pub struct Files {
     last_file: u64,
     /// The files that stay even without a name, once for each of their handles.
     held: Vec<u64>,
-    /// The last write: its file, offset and length.
-    last_write: (u64, usize, usize),
+    last_write: Extent,
+}
+
+/// A range of bytes in a file.
+#[derive(Clone, Copy, Debug, Default)]
+struct Extent {
+    file: u64,
+    offset: usize,
+    length: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -208,7 +215,7 @@ impl SimFolder {
     pub fn rot(&self, random: &mut Stream) -> u64 {
         let image = self.image();
         let files: Vec<u64> = image.names.values().copied().collect();
-        let (latest, offset, length) = lock(&self.disk).settled().last_write;
+        let Extent { file: latest, offset, length } = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
         let hits_latest = files.contains(&latest) && random.chance(1, 3);
         let flips = random.between(1, 5);
@@ -220,7 +227,7 @@ impl SimFolder {
             let used = (0..bytes.len()).rfind(|place| bytes[*place] != 0).unwrap_or(0) + 1;
             let end = if random.chance(3, 4) { used } else { bytes.len() };
             let place = if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
-            // Disks usually notice what they have lost.
+            // In half of the cases the disk detects the damage, and the sector becomes unreadable.
             let bit = random.below(16);
             lock(&self.disk).change(|files| match bit {
                 0..8 => files.file(*file).flip(place, 1 << bit),
@@ -280,7 +287,7 @@ impl SimFolder {
         lock(&self.disk).now().seen.contains_key(name)
     }
 
-    /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.
+    /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file frees space.
     pub(crate) fn limit(&self, room: Option<u64>) {
         let room = room.and_then(|room| usize::try_from(room).ok());
         lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
@@ -317,7 +324,7 @@ impl SimFolder {
         lock(&self.space).beside = bytes;
     }
 
-    /// Checks whether that limit has refused a write.
+    /// Checks whether a write has failed for lack of space.
     pub(crate) fn has_lacked_room(&self) -> bool {
         lock(&self.space).has_refused
     }
@@ -326,6 +333,7 @@ impl SimFolder {
         lock(&self.space).has_refused = false;
     }
 
+    /// Locks the disk, unless the process of this handle has ended.
     fn reachable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
         let disk = lock(&self.disk);
         if disk.ended == self.attachment { Ok(disk) } else { Err(io::Error::other("the process has ended")) }
@@ -349,18 +357,19 @@ impl SimFolder {
             lock(&self.space)
                 .admit(disk.now(), (offset + bytes.len()).saturating_sub(disk.now().length(*file)))?;
         }
-        if let (FileOperation::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by)
+        if let FileOperation::Write(file, offset, _) = &mut what
+            && let Some(sectors) = disk.disk_faults.misdirects_by
         {
             let length = disk.now().length(*file);
-            let by = to_usize(by) * SECTOR_BYTES;
-            *offset = (*offset + by).checked_rem(length).unwrap_or_default();
+            let shift = to_usize(sectors) * SECTOR_BYTES;
+            *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
         }
         disk.push(Change(what));
         Ok(())
     }
 
-    /// Carries out the sync `synced`. If a sync is to fail, carries out what `failed` returns instead, and fails.
+    /// Carries out `synced`. If a fault fails the sync, carries out what `failed` returns instead.
     fn sync_some(
         &self,
         synced: FileOperation,
@@ -412,7 +421,7 @@ impl Files {
             held: Vec::new(),
             last_file: files.keys().last().copied().unwrap_or(0),
             files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
-            last_write: (0, 0, 0),
+            last_write: Extent::default(),
         }
     }
 
@@ -477,7 +486,7 @@ impl Contents for Files {
             }
             FileOperation::SyncOwnName => self.is_named = true,
             FileOperation::Write(file, offset, bytes) => {
-                self.last_write = (*file, *offset, bytes.len());
+                self.last_write = Extent { file: *file, offset: *offset, length: bytes.len() };
                 self.file(*file).write(*offset, bytes);
             }
             FileOperation::SetLength(file, length) => self.file(*file).set_length(*length),

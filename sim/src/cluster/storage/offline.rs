@@ -92,8 +92,10 @@ pub fn restore(
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<Held, BackupError> {
     reject_damaged_copies(owner, copy, wall);
-    let backup =
-        database.into_iter().fold(Backup::open(&copy.file[..], owner)?.at(wall), Backup::with_database);
+    let mut backup = Backup::open(&copy.file[..], owner)?.at(wall);
+    if let Some(database) = database {
+        backup = backup.with_database(database);
+    }
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
     write(backup)?;

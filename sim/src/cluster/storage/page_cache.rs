@@ -55,7 +55,7 @@ impl CachedFile {
         &self.disk
     }
 
-    /// Makes the disk unable to read the sector at this place, until it is written again.
+    /// Makes the disk unable to read the sector with this byte, until it is written again.
     pub fn lose_sector(&mut self, place: usize) {
         self.bad.insert(place / SECTOR_BYTES);
     }

@@ -24,8 +24,7 @@ pub(crate) fn with_batches<F: Folder>(
 ) -> Result<Durable, StorageError> {
     let whole = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
     // A marker beside the log tells a fresh store from one that replaces a damaged one.
-    let is_marked =
-        (&resumed.standing, &whole.standing) == (&FormationState::Damaged, &FormationState::Fresh);
+    let is_marked = resumed.standing == FormationState::Damaged && whole.standing == FormationState::Fresh;
     let equal = [
         ("boot number", resumed.boot == whole.boot),
         ("formation state", resumed.standing == whole.standing || is_marked),

@@ -40,7 +40,7 @@ impl DatabaseDisk {
     /// Forgets the faults that have ended. They explain no error of a new process.
     pub(super) fn forget_faults(&mut self) {
         let faults = self.device.disk_faults().or(self.device.files().disk_faults());
-        self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        self.may_fail = faults.causes_errors();
     }
 
     /// Completes all writes and syncs. Call this before a node learns that one has returned.
@@ -56,7 +56,7 @@ impl DatabaseDisk {
 
     /// Sets the faults that the disk reports. What it does silently is for the database to detect, not for the node.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
-        self.may_fail |= faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        self.may_fail |= faults.causes_errors();
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
@@ -77,11 +77,17 @@ impl DatabaseDisk {
     }
 }
 
+/// A release of an application, as it is installed on a host.
+pub(super) struct Binary<'a, A> {
+    pub(super) app: &'a A,
+    pub(super) release: u16,
+}
+
 /// The operations of an operator on a stopped node, with the binary of a release.
 impl NodeDisk {
     fn with_machine<A: Application, T>(
         &mut self,
-        (app, release): (&A, u16),
+        Binary { app, release }: Binary<'_, A>,
         work: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
@@ -94,7 +100,7 @@ impl NodeDisk {
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
                 if release < self.database.newest_release =>
             {
-                self.with_machine((app, release + 1), work)
+                self.with_machine(Binary { app, release: release + 1 }, work)
             }
             result => result,
         }
@@ -103,17 +109,17 @@ impl NodeDisk {
     /// Backs the node up. Returns `None` if it has no state yet.
     pub(super) fn back_up_as(
         &mut self,
-        binary: (&impl Application, u16),
+        binary: Binary<'_, impl Application>,
         owner: &Owner,
     ) -> Option<Result<Copy, BackupError>> {
-        Some(self.with_machine(binary, |disk, machine| disk.back_up(owner, machine)))
-            .filter(|copy| !self.may_lack_state(copy))
+        let backup = self.with_machine(binary, |disk, machine| disk.back_up(owner, machine));
+        if self.may_lack_state(&backup) { None } else { Some(backup) }
     }
 
     /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
     pub(super) fn restore_as(
         &mut self,
-        binary: (&impl Application, u16),
+        binary: Binary<'_, impl Application>,
         owner: &Owner,
         copy: &Copy,
         wall: WallSeconds,
@@ -122,29 +128,33 @@ impl NodeDisk {
     }
 
     /// Returns whether the node must be able to continue alone.
-    pub(super) fn has_state(&mut self, binary: (&impl Application, u16), owner: &Owner) -> bool {
-        let verified = self.database.is_used.then(|| {
-            self.with_machine(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine))
-        });
-        verified.is_none_or(|verified| !self.may_lack_state(&verified))
+    pub(super) fn has_state(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
+        if !self.database.is_used {
+            return true;
+        }
+        let verified =
+            self.with_machine(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine));
+        !self.may_lack_state(&verified)
     }
 
-    /// Returns what the database of a survivor holds, if the log that it had does not lead there.
+    /// Returns the contents of a survivor's database, if they do not follow from the log that it had.
     pub(super) fn rows_apart_from_log(
         &mut self,
-        binary: (&impl Application, u16),
+        binary: Binary<'_, impl Application>,
         held: &Held,
     ) -> Result<Option<Contents>, BackupError> {
         if !self.database.is_used || !held.durable.refers_to_database() {
             return Ok(None);
         }
         let Durable { snapshot, entries, .. } = &held.durable;
-        let last =
-            entries.last().map(|last| last.at).or(snapshot.as_ref().map(|it| it.at)).unwrap_or_default();
+        let last = match entries.last() {
+            Some(entry) => entry.at,
+            None => snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default(),
+        };
         self.with_machine(binary, |_, machine| {
             verify_database(&held.durable, machine)?;
             let is_apart = machine.stored().is_some_and(|stored| !stored.follows_log(last.index));
-            Ok(is_apart.then(|| Contents::of(machine)).flatten())
+            Ok(if is_apart { Contents::of(machine) } else { None })
         })
     }
 

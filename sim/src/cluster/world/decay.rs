@@ -22,8 +22,9 @@ pub(super) struct Decay {
 }
 
 impl Decay {
-    /// Aims at the payload of a batch, or with `is_hole` at what precedes it. The last segment is spared, because damage to the
-    /// last write looks like a crash.
+    /// Plans damage to the payload of a batch, or with `is_hole` to what precedes it.
+    ///
+    /// The last segment is spared, because damage to the last write looks like a crash.
     pub(super) fn aim(
         folder: &SimFolder,
         listing: &Listing,
@@ -57,7 +58,9 @@ impl Decay {
     pub(super) fn strike(self, folder: &SimFolder, listing: &mut Listing) {
         folder.garble(&self.segment, self.at);
         listing.decay(self.lost);
-        listing.holes.extend(self.is_hole.then_some((self.segment, self.at)));
+        if self.is_hole {
+            listing.holes.push((self.segment, self.at));
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::observe::coverage::Coverage;
 use crate::kit::trace::Trace;
 use crate::reachable;
 
-/// Size of a recording in bytes: so small that its halves turn.
+/// Size of a recording in bytes: so small that the ring wraps around.
 const RING_BYTES: usize = 16 * 1024;
 /// Keys of the built-in clients, and the padding of their values.
 const SECRETS: [&str; 3] = ["own 1", "shared 0", "------------"];
@@ -33,8 +33,10 @@ impl Flights {
 
     pub(super) fn judge(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
-        let has = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
-        if let Some(secret) = SECRETS.into_iter().find(|it| self.payloads == Payloads::Hashed && has(it)) {
+        let is_in_file = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
+        if self.payloads == Payloads::Hashed
+            && let Some(secret) = SECRETS.into_iter().find(is_in_file)
+        {
             checkers.broken(Rule::Replay, format!("a flight shows what users wrote: {secret}"));
         }
         let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));

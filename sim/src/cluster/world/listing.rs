@@ -13,6 +13,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
 
+/// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
 pub(super) struct Listing {
     /// The logs before the last write.
@@ -41,7 +42,7 @@ impl Listing {
 
     /// Checks what a new process has found, and starts over with it.
     pub(super) fn opened(&mut self, durable: &Durable) {
-        let lacks_headers = |partition| self.decayed.iter().any(|(of, _)| *of == partition);
+        let lacks_headers = |partition| self.decayed.iter().any(|(id, _)| *id == partition);
         check_producers(durable, |id| self.is_foreign || self.truncated.contains(&id) || lacks_headers(id));
         if has_forgotten(durable) {
             self.is_sound();
@@ -105,9 +106,9 @@ impl Listing {
     }
 
     fn is_sound(&mut self) {
-        self.decayed = Default::default();
-        self.holes = Default::default();
-        self.is_damaged = Default::default();
+        self.decayed.clear();
+        self.holes.clear();
+        self.is_damaged = false;
     }
 
     pub(super) fn has_decayed(&self) -> bool {
@@ -142,7 +143,7 @@ impl Listing {
     }
 }
 
-/// Checks whether a process has started on an empty store because its damaged store was set aside.
+/// Checks whether a process has started on an empty store because its damaged store was quarantined.
 pub(super) fn has_forgotten(found: &Durable) -> bool {
     found.standing == FormationState::Damaged && found.boot == BootId::default()
 }

@@ -1,7 +1,7 @@
 //! The quiet phases of a run, and the conditions under which each one ends.
 //!
-//! Most of the processor time of a run would go into a healthy cluster whose clients work at full speed. So a phase that is not on
-//! trial ends once the operator is done and the cluster has served its clients for a while. A phase gets longer only if
+//! Most of the processor time of a run would go into a healthy cluster whose clients work at full speed. So a phase that is not in
+//! liveness mode ends once the operator is done and the cluster has served its clients for a while. A phase gets longer only if
 //! the deadline of the recovery moves (see `checkers::recovery`).
 
 use core::time::Duration;
@@ -29,8 +29,10 @@ pub(super) struct Phases {
     awaits_operator: bool,
     is_drained: bool,
     is_settled: bool,
-    /// Hash of what keeps the run from ending, and the time since which it is the same.
-    obstacle: (u64, u64),
+    /// Hash of what keeps the run from ending.
+    obstacle_hash: u64,
+    /// Time at which that hash last changed.
+    obstacle_changed_at: u64,
     /// Time until which the world delays the result of a job, which a request may be waiting for.
     delays_until: u64,
     /// Bytes that were fetched of a large state that the quorum awaits.
@@ -39,10 +41,12 @@ pub(super) struct Phases {
 
 impl Phases {
     pub(super) fn at(self, shape: &Shape, now: u64) -> Phase {
-        match self {
-            Phases { is_settled: true, .. } => Phase::Settled,
-            Phases { is_drained: true, .. } => Phase::Drained,
-            Phases { .. } => Phase::at(shape, now),
+        if self.is_settled {
+            Phase::Settled
+        } else if self.is_drained {
+            Phase::Drained
+        } else {
+            Phase::at(shape, now)
         }
     }
 
@@ -99,7 +103,11 @@ impl Phases {
         if !is_on_trial
             && Liveness::serves_since(shape, history, since).is_some_and(|since| now >= since + SERVED)
         {
-            *(if has_minority { &mut shape.quorum_until } else { &mut shape.work_until }) = now;
+            if has_minority {
+                shape.quorum_until = now;
+            } else {
+                shape.work_until = now;
+            }
         }
     }
 
@@ -110,20 +118,33 @@ impl Phases {
         present: &BTreeSet<u64>,
         checkers: &mut Checkers,
     ) -> Option<(Rule, String)> {
-        let backlog = checkers.backlog(present).filter(|_| !self.is_drained && shape.group_members > 0);
-        self.is_drained = backlog.is_none();
+        let must_drain = !self.is_drained && shape.group_members > 0;
+        let backlog = checkers.backlog(present);
+        self.is_drained = !must_drain || backlog.is_none();
         let converged = checkers.have_converged(shape, present);
-        let obstacle = (backlog.map(|what| (Rule::Groups, what)))
-            .or(converged.err().map(|what| (Rule::Liveness, what)))
-            .or_else(|| Some((Rule::Repair, checkers.unrepaired()?)));
-        if obstacle.is_some() || self.is_settled {
-            return obstacle;
+        if must_drain && let Some(what) = backlog {
+            return Some((Rule::Groups, what));
+        }
+        if let Err(what) = converged {
+            return Some((Rule::Liveness, what));
+        }
+        if let Some(what) = checkers.unrepaired() {
+            return Some((Rule::Repair, what));
+        }
+        if self.is_settled {
+            return None;
         }
         let complaint = checkers.complaint(Duration::from_millis(shape.work_until), present);
-        let obstacle = (complaint.filter(|_| shape.is_monitored).map(|what| (Rule::Health, what)))
-            .or_else(|| Some((Rule::Leadership, checkers.preferred_voter(shape)?)));
-        self.is_settled = obstacle.is_none();
-        obstacle
+        if shape.is_monitored
+            && let Some(what) = complaint
+        {
+            return Some((Rule::Health, what));
+        }
+        if let Some(what) = checkers.preferred_voter(shape) {
+            return Some((Rule::Leadership, what));
+        }
+        self.is_settled = true;
+        None
     }
 
     /// Checks whether a run whose work is over can end. `is_idle` means that all clients have their answers.
@@ -139,23 +160,28 @@ impl Phases {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let busy = || (!is_idle).then(|| (Rule::Liveness, format!("a client or a node still works{backup}")));
         let unsettled = self.unsettled(shape, present, checkers);
         let may_produce = unsettled.is_none() && !is_idle && shape.beat_interval > 0;
-        let Some((rule, what)) =
-            unsettled.or_else(busy).or_else(|| Some((Rule::Conservation, checkers.unanswered(present)?)))
-        else {
+        let (rule, what) = if let Some(obstacle) = unsettled {
+            obstacle
+        } else if !is_idle {
+            (Rule::Liveness, format!("a client or a node still works{backup}"))
+        } else if let Some(what) = checkers.unanswered(present) {
+            (Rule::Conservation, what)
+        } else {
             checkers.has_converged(shape, present);
             return true;
         };
-        let obstacle = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
-        if obstacle != self.obstacle.0 {
-            self.obstacle = (obstacle, now);
+        let hash = xxh3_64(what.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
+        if hash != self.obstacle_hash {
+            self.obstacle_hash = hash;
+            self.obstacle_changed_at = now;
         }
         if now >= shape.ends {
             // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
-            let advanced =
-                self.obstacle.1.min((shape.ends + shape.ends / 2).saturating_sub(shape.service_bound()));
+            let advanced = self
+                .obstacle_changed_at
+                .min((shape.ends + shape.ends / 2).saturating_sub(shape.service_bound()));
             // A request, also one for the health, may wait for the result of a job.
             let delayed =
                 if matches!(rule, Rule::Conservation | Rule::Health) { self.delays_until } else { 0 };

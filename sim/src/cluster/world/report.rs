@@ -33,7 +33,7 @@ pub struct Report {
     pub effects: Effects,
     /// Coverage marks: the rare branches that the run reached.
     pub marks: Coverage,
-    /// What the rules have judged, and the exemptions that have applied.
+    /// How often each rule was checked, and the exemptions that have applied.
     pub tally: Tally,
     /// Calls of the clients, with their outcomes.
     pub history: History,

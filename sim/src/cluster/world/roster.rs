@@ -22,6 +22,11 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 
+/// Returns the key from which the seed of a process is derived. `process` is its number on the host.
+pub(super) fn process_key(host: u64, process: u64) -> u64 {
+    host * 10_000 + process
+}
+
 /// The software on all hosts. Times are in milliseconds.
 pub(super) struct Roster {
     shape: Shape,
@@ -46,8 +51,16 @@ impl Roster {
         let latest = app.releases();
         let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
         let stopped = [shape.nodes + 1].into();
-        let (joined, upgraded, retired, returned) = Default::default();
-        Roster { shape, upgrades, latest, joined, upgraded, stopped, retired, returned }
+        Roster {
+            shape,
+            upgrades,
+            latest,
+            joined: SortedMap::new(),
+            upgraded: BTreeSet::new(),
+            stopped,
+            retired: BTreeSet::new(),
+            returned: BTreeSet::new(),
+        }
     }
 
     pub(super) fn spare(&self) -> u64 {
@@ -125,7 +138,7 @@ impl Roster {
         !self.upgraded.contains(&host) && self.upgrades.went_back(host, at)
     }
 
-    /// Returns when the node of a host may found a cluster.
+    /// Returns when the node of a host may bootstrap a cluster.
     pub(super) fn founding(&self, host: u64) -> Founding {
         match host {
             _ if !self.shape.has_founding_record => Founding::Unrestricted,

@@ -12,7 +12,7 @@ use crate::cluster::storage::folder::SimFolder;
 pub(super) struct SnapshotDamage {
     /// The snapshot that the last write refers to.
     pub(super) current: Position,
-    /// Place of the damage in the file of each snapshot, with the content of that file since then.
+    /// Offset of the damage in the file of each snapshot, with the content of that file since then.
     damaged: SortedMap<Position, (usize, Bytes)>,
     /// The snapshot that the store has saved, until the node learns of that.
     saving: Option<Position>,
@@ -21,10 +21,13 @@ pub(super) struct SnapshotDamage {
 }
 
 impl SnapshotDamage {
-    /// Damages the current snapshot at the place that `pick` chooses, unless it is damaged already.
+    /// Damages the current snapshot at the offset that `pick` chooses, unless it is damaged already.
     pub(super) fn strike(&mut self, folder: &SimFolder, pick: usize) -> Option<()> {
+        if self.is_in(folder, self.current) {
+            return None;
+        }
         let name = file_of(self.current);
-        let content = folder.content(&name).filter(|_| !self.is_in(folder, self.current))?;
+        let content = folder.content(&name)?;
         let at = pick.checked_rem(content.len().saturating_sub(3))?;
         folder.garble(&name, at);
         self.damaged.insert(self.current, (at, folder.content(&name)?));

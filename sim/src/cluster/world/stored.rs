@@ -24,7 +24,7 @@ use crate::cluster::storage::resumed::with_batches;
 
 /// The simulated medium that holds a store: a block device or a folder.
 pub(super) trait Medium: Send {
-    /// Opens the store for a process and reads the durable state. The folder sets a damaged store aside.
+    /// Opens the store for a process and reads the durable state. A folder quarantines a damaged store.
     fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError>;
     /// Returns the medium if it is a folder.
     fn folder(&self) -> Option<&SimFolder> {
@@ -60,7 +60,7 @@ pub(super) struct StoredDisk {
     pub(super) medium: Box<dyn Medium>,
     store: Option<Box<dyn Storage>>,
     is_writing: bool,
-    /// Whether a damaged store was set aside. A folder records this itself.
+    /// Whether a damaged store was quarantined. A folder records this itself.
     is_set_aside: bool,
     pub(super) listing: Listing,
 }
@@ -99,8 +99,7 @@ impl StoredDisk {
         if let Some(folder) = self.medium.folder() {
             close_fatal_holes(folder, &mut self.listing, owner);
         }
-        let disk_faults = self.medium.disk_faults();
-        let is_troubled = disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync;
+        let is_troubled = self.medium.disk_faults().causes_errors();
         let opened = match self.medium.open(owner, &self.listing) {
             Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !is_troubled => {
                 self.set_aside()?;
@@ -138,7 +137,7 @@ impl StoredDisk {
         self.is_writing = false;
     }
 
-    /// Completes a task of a store that has decayed, and looks whether it is sound again.
+    /// Completes a task of a store that has decayed, and checks whether it is intact again.
     pub(super) fn end_upkeep(
         &mut self,
         owner: &Owner,
@@ -146,9 +145,14 @@ impl StoredDisk {
         result: &UpkeepResult,
         has_failed: bool,
     ) {
-        let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
+        if !self.listing.has_decayed() {
+            return;
+        }
+        let Some(folder) = self.medium.folder() else { return };
         folder.settle();
-        if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
+        if let Upkeep::Repair { partition, batches } = task
+            && matches!(result, UpkeepResult::Repaired(_))
+        {
             for batch in batches.iter() {
                 self.listing.repaired((*partition, batch.first));
             }
@@ -190,10 +194,12 @@ impl StoredDisk {
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
         let lost = self.medium.cut(cut, random);
         self.store = None;
-        match was_busy {
-            _ if lost.is_any() => InterruptedWrite::Lost { shows: lost.shows(cut) },
-            true => InterruptedWrite::Kept,
-            false => InterruptedWrite::Idle,
+        if lost.is_any() {
+            InterruptedWrite::Lost { shows: lost.shows(cut) }
+        } else if was_busy {
+            InterruptedWrite::Kept
+        } else {
+            InterruptedWrite::Idle
         }
     }
 
@@ -278,7 +284,7 @@ impl Medium for SimFolder {
         self.forget_lack_of_room();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
-        let before = self.disk_faults().misdirects_by.map(|_| self.duplicate());
+        let before = self.disk_faults().misdirects_by.is_some().then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         if listing.has_decayed() && !has_forgotten(&resumed) {
             return Ok((Box::new(store), listing.complete(resumed)));
@@ -347,15 +353,22 @@ impl Medium for SimFolder {
 /// A copy of the content of a disk.
 #[derive(PartialEq)]
 pub(super) enum Image {
-    Durable(Box<(Durable, Logs<Bytes>)>),
+    Durable(Box<BatchImage>),
     Blocks(Content),
     Files(folder::Image),
+}
+
+/// The content of a disk that is a list of atomic batches.
+#[derive(Default, PartialEq)]
+pub(super) struct BatchImage {
+    pub(super) durable: Durable,
+    pub(super) records: Logs<Bytes>,
 }
 
 impl Image {
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Image::Durable(durable) => durable.0 == Durable::default(),
+            Image::Durable(image) => image.durable == Durable::default(),
             Image::Blocks(blocks) => blocks.is_empty(),
             Image::Files(files) => files.is_empty(),
         }

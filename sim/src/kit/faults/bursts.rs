@@ -21,6 +21,11 @@ use crate::kit::runtime::choice::pick;
 /// Time of the first fault, in milliseconds. By then a cluster has usually formed.
 const QUIET_START: u64 = 1500;
 
+/// Shortest duration of most faults, in milliseconds.
+const DURATION_MIN: u64 = 150;
+/// Minimum time between two faults that must not overlap, in milliseconds.
+const SEPARATION: u64 = 300;
+
 /// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until`, in milliseconds.
 pub fn bursts(mut stream: Stream, kinds: &[FaultKind], nodes: u64, until: u64) -> Vec<Window> {
     let possible = kinds.iter().copied().filter(|kind| nodes >= kind.nodes_min());
@@ -98,11 +103,13 @@ impl Plan {
             let longest =
                 if matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills) { 20_000 } else { 3500 };
             // A process that restarts within an election may be asked for its vote again.
-            let shortest = if stops_process(kind) { 5 } else { 150 };
-            let shortest = if stream.chance(1, 3) { shortest } else { 150 };
-            let lasts =
-                if shortest < 150 { stream.between(shortest, 150) } else { stream.between(150, longest) };
-            let ends = (now + lasts).min(until.max(now + 150));
+            let is_brief = stream.chance(1, 3) && stops_process(kind);
+            let duration = if is_brief {
+                stream.between(5, DURATION_MIN)
+            } else {
+                stream.between(DURATION_MIN, longest)
+            };
+            let ends = (now + duration).min(until.max(now + DURATION_MIN));
             self.add(Window { id: 0, begins: now, ends, fault });
             if kind == FaultKind::Removal && stream.chance(2, 3) {
                 self.hinder_removal(stream, node, now, ends);
@@ -211,7 +218,7 @@ impl Plan {
     }
 }
 
-/// Returns the size of the largest minority of the founders that remain when `taken` of them are removed or demoted.
+/// Returns the size of the largest minority of the initial voters that remain when `taken` of them are removed or demoted.
 pub(crate) fn minority(founders: u64, taken: usize) -> usize {
     to_usize(founders).saturating_sub(taken + 1) / 2
 }
@@ -219,7 +226,10 @@ pub(crate) fn minority(founders: u64, taken: usize) -> usize {
 /// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
 pub fn voters_taken<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
     let kinds = windows.into_iter().map(|window| window.fault.kind());
-    kinds.filter(|kind| kind.takes_a_voter()).map(|kind| 1 + usize::from(kind == FaultKind::Demotion)).sum()
+    kinds
+        .filter(|kind| kind.takes_a_voter())
+        .map(|kind| if kind == FaultKind::Demotion { 2 } else { 1 })
+        .sum()
 }
 
 /// Returns the nodes whose disks a plan wipes, rolls back or damages.
@@ -232,12 +242,13 @@ pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTree
 ///
 /// Faults of the same kind may overlap if they hit different nodes.
 pub(crate) fn collide(one: &Window, other: &Window) -> bool {
-    let overlap = one.ends + 300 >= other.begins && other.ends + 300 >= one.begins;
+    let overlap = one.ends + SEPARATION >= other.begins && other.ends + SEPARATION >= one.begins;
     let same_kind = one.fault.kind() == other.fault.kind();
     let same_node = one.fault.target().is_some() && one.fault.target() == other.fault.target();
     let stops = |fault: &Fault| stops_process(fault.kind());
-    let clash = same_node && stops(&one.fault) && stops(&other.fault);
-    overlap && (clash || same_kind && (same_node || one.fault.target().is_none()))
+    let both_stop_node = same_node && stops(&one.fault) && stops(&other.fault);
+    let is_duplicate = same_kind && (same_node || one.fault.target().is_none());
+    overlap && (both_stop_node || is_duplicate)
 }
 
 /// Checks that the process of the node ends or pauses during the fault.

@@ -182,7 +182,7 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// The files of a node cannot grow any more. Deleting data makes room.
+    /// The files of a node cannot grow any more. Deleting data frees space.
     DiskFills {
         /// The node.
         node: u64,
@@ -276,7 +276,7 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// A deployment has a lasting fault, which the nodes must name or work around.
+    /// A gray failure: a deployment has a lasting fault, which the nodes must report or work around.
     Ailment {
         /// The node.
         node: u64,
@@ -306,7 +306,7 @@ pub enum Fault {
         /// What replaces its database.
         by: Substitute,
     },
-    /// A host loses power for a moment, or a message is lost, at a step of a transition. It happens at most once.
+    /// A targeted fault: at a step of a transition, a host briefly loses power or a message is lost, at most once.
     Strike {
         /// The transition.
         transition: Transition,
@@ -315,7 +315,7 @@ pub enum Fault {
         /// What is hit.
         victim: Victim,
     },
-    /// A founder begins with another state or another program. It is corrected, and starts again on an empty disk.
+    /// An initial member begins with another state or another program. It is corrected, and starts again on an empty disk.
     WrongFounder {
         /// The node.
         node: u64,
@@ -473,7 +473,7 @@ pub struct Window {
     pub fault: Fault,
 }
 
-/// A lasting fault of one host, or of all.
+/// A gray failure: a lasting fault of one host, or of all.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ailment {
@@ -492,7 +492,7 @@ pub enum Ailment {
 }
 
 impl Ailment {
-    /// All ailments.
+    /// All gray failures.
     pub const ALL: [Ailment; 6] = [
         Ailment::HungDisk,
         Ailment::SlowDisks,

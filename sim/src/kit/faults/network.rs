@@ -9,6 +9,7 @@ use rivven_cluster::rng::Seed;
 use serde::Serialize;
 
 use super::{Effects, Fault, FaultKind, Window};
+use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::{Choices, Draw};
 
 /// A host: the number of a node, or the host of the clients.
@@ -24,7 +25,7 @@ impl Host {
     }
 }
 
-/// The fate of a message.
+/// What the network does with a message: it drops or delivers it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 pub enum Fate {
     /// A fault of this kind dropped it.
@@ -44,7 +45,7 @@ pub enum Fate {
     },
 }
 
-/// Damage to a message. The number decides the place.
+/// Damage to a message. The number is random, and selects the position.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 pub enum Damage {
     /// One bit is flipped.
@@ -134,10 +135,13 @@ impl NetworkFaults {
     /// Decides the fate of a message of `length` bytes that is sent at `now`, in nanoseconds.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
     pub fn fate(&mut self, from: Host, to: Host, length: usize, now: u64, effects: &mut Effects) -> Fate {
+        // The key of the path's random streams. A fault prefixes it with its ID.
         let path = from.0 * 100 + to.0;
         let calm = self.calm_delay.clone();
-        let distance =
-            self.distant.filter(|(host, _)| (from == *host) != (to == *host)).map_or(0, |(_, micros)| micros);
+        let distance = match self.distant {
+            Some((host, micros)) if (from == host) != (to == host) => micros,
+            _ => 0,
+        };
         let delay = distance + self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
         let mut overtakes = false;
         let mut again = None;
@@ -145,6 +149,7 @@ impl NetworkFaults {
         let mut misdelivered_to = None;
         let mut late = 0;
         let mut dropped = None;
+        let between_nodes = from.is_node() && to.is_node();
         for window in &self.active {
             let stream = self.choices.stream(Draw::Fault, window.id * 10_000 + path);
             let kind = window.fault.kind();
@@ -154,7 +159,6 @@ impl NetworkFaults {
                     dropped == Some(kind)
                 }
                 Fault::Duplication { permille } if stream.chance(*permille, 1000) => {
-                    let between_nodes = from.is_node() && to.is_node();
                     again = (between_nodes || self.copies_for_clients)
                         .then(|| delay + stream.between(100, 50_000));
                     again.is_some()
@@ -168,7 +172,9 @@ impl NetworkFaults {
                     late += stream.below(most * 1000 + 1);
                     true
                 }
-                Fault::Clog { from: one, to: other } if (from.0, to.0) == (*one, *other) => {
+                Fault::Clog { from: sender, to: receiver }
+                    if from == Host(*sender) && to == Host(*receiver) =>
+                {
                     late += (window.ends * 1000).saturating_sub(now / 1000);
                     true
                 }
@@ -182,8 +188,7 @@ impl NetworkFaults {
                 }
                 Fault::Misdelivery { permille } if stream.chance(*permille, 1000) => {
                     let third = Host(stream.between(1, self.nodes + 1));
-                    misdelivered_to =
-                        (from.is_node() && to.is_node() && third != from && third != to).then_some(third);
+                    misdelivered_to = (between_nodes && third != from && third != to).then_some(third);
                     misdelivered_to.is_some()
                 }
                 fault if is_cut(fault, from, to, self.nodes, length, window.begins, now) => {
@@ -207,10 +212,10 @@ impl NetworkFaults {
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
 fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began: u64, now: u64) -> bool {
     if let Fault::Isolation { node } = fault {
-        return from.0 == *node || to.0 == *node;
+        return from == Host(*node) || to == Host(*node);
     }
     if let Fault::Unreachable { node } = fault {
-        return [(0, *node), (*node, 0)].contains(&(from.0, to.0));
+        return [(Host::CLIENTS, Host(*node)), (Host(*node), Host::CLIENTS)].contains(&(from, to));
     }
     if !from.is_node() || !to.is_node() {
         return false;
@@ -219,7 +224,7 @@ fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began:
     let to = to.0;
     match fault {
         Fault::Partition { island } => island.contains(&from) != island.contains(&to),
-        Fault::OneWay { from: deaf, to: dumb } => (from, to) == (*deaf, *dumb),
+        Fault::OneWay { from: sender, to: receiver } => from == *sender && to == *receiver,
         Fault::Bridge { bridge, left } => {
             let crosses = left.contains(&from) != left.contains(&to);
             crosses && from != *bridge && to != *bridge
@@ -230,7 +235,7 @@ fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began:
         }
         Fault::Flapping { first, second, period } => {
             let touches = [(*first, *second), (*second, *first)].contains(&(from, to));
-            let phase = (now / 1_000_000).saturating_sub(began) / (*period).max(1);
+            let phase = (now / MILLISECOND).saturating_sub(began) / (*period).max(1);
             touches && phase.is_multiple_of(2)
         }
         Fault::MtuBlackHole { bytes, node } => {

@@ -1,4 +1,4 @@
-//! What an aimed fault waits for, and what it hits.
+//! What a targeted fault waits for, and what it hits.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ pub enum Transition {
     Snapshot,
     /// A node receives a snapshot.
     Transfer,
-    /// A node asks for the pieces of its state on disk.
+    /// A node requests the chunks of its state on disk.
     Fetch,
     /// A node announces itself, and the members change.
     Join,
@@ -25,7 +25,7 @@ pub enum Transition {
     HandOver,
 }
 
-/// What an aimed fault hits. The node that takes the step stands in for what that step lacks.
+/// What a targeted fault hits. If the step has no such victim, the fault hits the node that takes the step.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

@@ -66,8 +66,7 @@ pub(super) fn deadline(trace: &Trace, now: u64, node: u64) {
 }
 
 /// Draws an output that the protocol translates into no action.
-pub(super) fn idle_output(trace: &Trace, now: u64, node: u64, output: Option<String>) {
-    let Some(text) = output else { return };
+pub(super) fn idle_output(trace: &Trace, now: u64, node: u64, text: String) {
     trace.draw(|picture| picture.event(now, Lane::Node(node), Kind::Output, text));
 }
 
@@ -100,14 +99,14 @@ pub(super) fn send(trace: &Trace, now: u64, message: Message, to: u64, input: &i
     });
 }
 
-/// Draws an answer that a node sends to a client.
+/// Draws a reply that a node sends to a client.
 pub(super) fn reply(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
     trace.draw(|picture| {
         picture.sends(now, message.to(Host::CLIENTS), format!("reply to request {}: {}", to.0, brief(reply)));
     });
 }
 
-/// Draws the arrival of an answer at the client.
+/// Draws the arrival of a reply at the client.
 pub(super) fn answer(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
     trace.draw(|picture| {
         let text = format!("request {} is answered: {}", to.0, brief(reply));

@@ -337,7 +337,8 @@ impl<P: Explorable> Small<P> {
     fn drain(&mut self, number: u64) -> Verdict {
         let mut own = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
-            if let Some(output) = self.running(number).0.machine.poll() {
+            let (running, _) = self.running(number);
+            if let Some(output) = running.machine.poll() {
                 for action in self.protocol.actions(number, output) {
                     self.perform(number, action, &mut own);
                 }
@@ -447,12 +448,18 @@ impl<P: Explorable> SmallWorld for Small<P> {
                 events.push(Event::Sync(number));
             }
         }
-        if let Some((_, nodes)) = self.next_timers().filter(|_| left.timers > 0) {
+        if let Some((_, nodes)) = self.next_timers()
+            && left.timers > 0
+        {
             events.extend(nodes.into_iter().map(Event::Timer));
         }
         for hash in self.next_messages() {
-            events.extend((left.losses > 0).then_some(Event::Lose(hash)));
-            events.extend((left.copies > 0).then_some(Event::Repeat(hash)));
+            if left.losses > 0 {
+                events.push(Event::Lose(hash));
+            }
+            if left.copies > 0 {
+                events.push(Event::Repeat(hash));
+            }
             events.push(Event::Arrive(hash));
         }
         events.extend(self.requests().iter().map(|request| Event::Request(request.hash)));

@@ -13,6 +13,13 @@ pub(super) struct Network {
     arrivals: Arrivals,
 }
 
+/// The times at which a message arrives, in nanoseconds.
+pub(super) struct Delivery {
+    pub(super) at: u64,
+    /// Arrival of a second copy, if a fault duplicates the message.
+    pub(super) duplicate_at: Option<u64>,
+}
+
 impl Network {
     pub(super) fn new(seed: Seed, nodes: u64, setting: &Setting) -> Network {
         let faults =
@@ -30,23 +37,18 @@ impl Network {
         self.faults.set(window, begins);
     }
 
-    /// Sends a message at `now`. Returns the arrival times of the message and of its second copy, in nanoseconds.
+    /// Sends a message at `now`. Returns `None` if it is lost.
     ///
-    /// Both are `None` if the message is lost. A message from a node to itself arrives at once.
-    pub(super) fn send(
-        &mut self,
-        (from, to): (Host, Host),
-        now: u64,
-        effects: &mut Effects,
-    ) -> [Option<u64>; 2] {
+    /// A message from a node to itself arrives at once.
+    pub(super) fn send(&mut self, from: Host, to: Host, now: u64, effects: &mut Effects) -> Option<Delivery> {
         if from == to {
-            return [Some(now), None];
+            return Some(Delivery { at: now, duplicate_at: None });
         }
         let Fate::Delivered { delay, overtakes, again, .. } = self.faults.fate(from, to, 0, now, effects)
         else {
-            return [None, None];
+            return None;
         };
-        let arrives = self.arrivals.schedule((from, to), now + delay * MICROSECOND, overtakes);
-        [Some(arrives), again.map(|again| now + again * MICROSECOND)]
+        let at = self.arrivals.schedule((from, to), now + delay * MICROSECOND, overtakes);
+        Some(Delivery { at, duplicate_at: again.map(|again| now + again * MICROSECOND) })
     }
 }

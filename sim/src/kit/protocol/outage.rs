@@ -71,7 +71,9 @@ impl<P: Protocol> Run<'_, P> {
             | Fault::PowerLoss { .. }
             | Fault::TornWrites { .. }
             | Fault::ReorderedWrites { .. } => {
-                node.pending_crash = node.pending_crash.filter(|pending_crash| *pending_crash != place);
+                if node.pending_crash == Some(place) {
+                    node.pending_crash = None;
+                }
                 node.down.remove(&place);
                 return self.start(number);
             }

@@ -47,7 +47,7 @@ impl<P: Protocol> Run<'_, P> {
                 self.handle(number, Cause::Sync, input)
             }
             NodeEvent::Timer { process, at } => {
-                if (process, Some(at)) != (node.started, running.wakes_at) {
+                if process != node.started || running.wakes_at != Some(at) {
                     return Ok(());
                 }
                 running.wakes_at = None;
@@ -98,7 +98,11 @@ impl<P: Protocol> Run<'_, P> {
             self.trace.record_text(now, format_args!("node {number} -> {output:?}"));
             let text = drawing::describe(&self.trace, &output);
             let actions = self.protocol.actions(number, output);
-            drawing::idle_output(&self.trace, now, number, text.filter(|_| actions.is_empty()));
+            if actions.is_empty()
+                && let Some(text) = text
+            {
+                drawing::idle_output(&self.trace, now, number, text);
+            }
             for action in actions {
                 self.perform(number, action);
             }
@@ -113,7 +117,9 @@ impl<P: Protocol> Run<'_, P> {
         let node = self.world.node(number);
         let Some(running) = &mut node.running else { return };
         let at = running.due().map(|due| node.clock.world(due).max(now));
-        if let Some(at) = at.filter(|_| running.wakes_at != at) {
+        if running.wakes_at != at
+            && let Some(at) = at
+        {
             let event = NodeEvent::Timer { process: node.started, at };
             self.queue.push(at, Event::Node { node: number, event });
         }
@@ -138,11 +144,12 @@ impl<P: Protocol> Run<'_, P> {
                 }
             }
             Action::Reply { to, reply } => {
-                let path = (Host(number), Host::CLIENTS);
                 let message = self.message(Host(number));
                 drawing::reply(&self.trace, now, message, to, &reply);
-                if let [Some(at), _] = self.network.send(path, now, &mut self.report.effects) {
-                    self.queue.push(at, Event::Reply { message, to, reply });
+                if let Some(delivery) =
+                    self.network.send(Host(number), Host::CLIENTS, now, &mut self.report.effects)
+                {
+                    self.queue.push(delivery.at, Event::Reply { message, to, reply });
                 }
             }
             Action::Mark(mark) => *self.report.marks.entry(mark).or_default() += 1,
@@ -155,11 +162,10 @@ impl<P: Protocol> Run<'_, P> {
         let now = self.world.now;
         let message = self.message(from);
         drawing::send(&self.trace, now, message, to, &input);
-        let arrivals = self.network.send((from, Host(to)), now, &mut self.report.effects);
-        if arrivals[0].is_none() {
-            self.trace.record_text(now, format_args!("lost on the way to node {to}: {input:?}"));
-        }
-        for at in arrivals.into_iter().flatten() {
+        let Some(delivery) = self.network.send(from, Host(to), now, &mut self.report.effects) else {
+            return self.trace.record_text(now, format_args!("lost on the way to node {to}: {input:?}"));
+        };
+        for at in core::iter::once(delivery.at).chain(delivery.duplicate_at) {
             let event = NodeEvent::Input { message, input: input.clone() };
             self.queue.push(at, Event::Node { node: to, event });
         }

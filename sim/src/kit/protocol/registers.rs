@@ -12,9 +12,12 @@ pub(super) type Call = (Range<u64>, RegisterCall);
 /// Returns all requests that are calls of registers.
 pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
     let calls = world.requests.iter().filter_map(|request| {
-        let (returned, reply) = request.reply.as_ref().map(|(at, reply)| (at.as_nanos(), reply)).unzip();
+        let (returned, reply) = match &request.reply {
+            Some((at, reply)) => (at.as_nanos(), Some(reply)),
+            None => (u64::MAX, None),
+        };
         let call = protocol.register(&request.input, reply)?;
-        Some((request.called.as_nanos()..returned.unwrap_or(u64::MAX), call))
+        Some((request.called.as_nanos()..returned, call))
     });
     calls.collect()
 }
@@ -30,7 +33,9 @@ pub(super) fn judge(mut calls: Vec<Call>) -> Result<Verdict, Undecided> {
     for (_, RegisterCall { key, action }) in &calls {
         match action {
             RegisterAction::Read { found } => {
-                seen.extend(found.clone().flatten().map(|value| (key.clone(), value)));
+                if let Some(Some(value)) = found {
+                    seen.insert((key.clone(), value.clone()));
+                }
             }
             // Any write may be the reason why the comparison failed, so all writes of this register stay.
             RegisterAction::CompareAndSet { .. } => drop(compared.insert(key.clone())),

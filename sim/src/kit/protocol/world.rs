@@ -264,7 +264,7 @@ impl<P: Protocol> Running<P> {
 
     /// Removes the first timer that is due at `now`, and returns its input.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Input<P>> {
-        self.timers.pop_first_if(|key, _| key.0 <= now).map(|(_, timer)| timer)
+        self.timers.pop_first_if(|(due, _), _| *due <= now).map(|(_, timer)| timer)
     }
 }
 

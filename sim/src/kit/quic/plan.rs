@@ -18,10 +18,16 @@ pub(super) struct Plan {
 
 #[derive(Default)]
 struct Switches {
-    /// Starts (`true`) and ends (`false`) of faults that are still to come, by time in milliseconds.
-    queue: Queue<(Window, bool)>,
+    /// Starts and ends of faults that are still to come, by time in milliseconds.
+    queue: Queue<Switch>,
     /// Number of faults that were added. It is also the ID of the last one.
     faults: u64,
+}
+
+/// The start or the end of a fault.
+struct Switch {
+    window: Window,
+    begins: bool,
 }
 
 impl Plan {
@@ -34,15 +40,15 @@ impl Plan {
         let mut switches = lock(&self.switches);
         switches.faults += 1;
         let window = Window { id: switches.faults, begins, ends, fault };
-        switches.queue.push(begins, (window.clone(), true));
-        switches.queue.push(ends, (window, false));
+        switches.queue.push(begins, Switch { window: window.clone(), begins: true });
+        switches.queue.push(ends, Switch { window, begins: false });
     }
 
     /// Starts and ends all faults that are due at `now`, in nanoseconds.
     pub(super) fn advance(&self, now: u64) {
         let mut switches = lock(&self.switches);
         while switches.queue.next_at().is_some_and(|at| at <= now / MILLISECOND) {
-            let Some((at, (window, begins))) = switches.queue.pop() else { return };
+            let Some((at, Switch { window, begins })) = switches.queue.pop() else { return };
             let record = Record::Fault { id: window.id, fault: &window.fault, begins };
             lock(&self.trace).record(at * MILLISECOND, &record);
             lock(&self.network_faults).set(&window, begins);

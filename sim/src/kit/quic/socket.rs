@@ -44,6 +44,7 @@ struct SocketTable {
     hosts: SortedMap<IpAddr, Host>,
     bound: BTreeSet<SocketAddr>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
+    /// Sequence number of the last datagram.
     sent: u64,
     /// Whether a process is being dropped. quinn then refuses pending connections, which a crashed process must not do.
     is_muted: bool,
@@ -52,6 +53,7 @@ struct SocketTable {
 /// Datagrams in flight to one socket, ordered by the time when they are due. Those of the same time keep their order.
 #[derive(Default)]
 struct Mailbox {
+    /// Sender and bytes of each datagram, by its due time and its sequence number.
     arriving: SortedMap<(u64, u64), (SocketAddr, Vec<u8>)>,
     /// Wakes the task that waits for the next datagram.
     waker: Option<Waker>,

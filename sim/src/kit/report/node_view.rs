@@ -8,6 +8,8 @@ use rivven_cluster::state_machine::StateMachine;
 
 /// Maximum number of partitions that are described. The others are only counted.
 const PARTITIONS_MAX: usize = 12;
+/// Value of a number that does not apply, as the scripts of the page expect it.
+const NOT_APPLICABLE: i64 = -1;
 
 /// Role of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -56,15 +58,14 @@ impl NodeView {
     #[must_use]
     pub fn down() -> NodeView {
         let text = "does not run".to_owned();
-        let nothing = -1;
         NodeView {
             role: Role::Down,
-            term: nothing,
+            term: NOT_APPLICABLE,
             leader: 0,
-            commit: nothing,
-            applied: nothing,
-            epoch: nothing,
-            high_watermark: nothing,
+            commit: NOT_APPLICABLE,
+            applied: NOT_APPLICABLE,
+            epoch: NOT_APPLICABLE,
+            high_watermark: NOT_APPLICABLE,
             text,
         }
     }
@@ -72,7 +73,7 @@ impl NodeView {
     /// Returns the state of a node in words. No number applies to it, so the page has no columns for them.
     #[must_use]
     pub fn in_words(role: Role, text: String) -> NodeView {
-        NodeView { role, leader: -1, text, ..NodeView::down() }
+        NodeView { role, leader: NOT_APPLICABLE, text, ..NodeView::down() }
     }
 
     /// Returns the current state of a node.

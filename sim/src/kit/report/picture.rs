@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::node_view::NodeView;
 use super::words;
 use super::words::Kind;
+use crate::kit::faults::Fault;
 use crate::kit::record::Record;
 
 /// A picture that a world draws and its caller reads.
@@ -62,7 +63,7 @@ pub(super) struct Event {
     pub(super) text: String,
 }
 
-/// The fate of a message.
+/// Where the arrow of a message ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum End {
     /// It arrived with this event.
@@ -247,7 +248,7 @@ impl Picture {
         }
     }
 
-    fn fault(&mut self, at: u64, id: u64, fault: &crate::kit::faults::Fault, begins: bool) {
+    fn fault(&mut self, at: u64, id: u64, fault: &Fault, begins: bool) {
         let verb = if begins { "begins" } else { "ends" };
         self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
         if begins {
@@ -274,7 +275,8 @@ impl Picture {
 
     pub(super) fn send(&mut self, from: usize, key: Key) {
         self.open.entry(key).or_default().push_back(self.arrows.len());
-        self.arrows.push(Arrow { from, to: key.1, end: End::Open });
+        let (_, to, _) = key;
+        self.arrows.push(Arrow { from, to, end: End::Open });
     }
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.

@@ -6,41 +6,51 @@ use std::collections::BinaryHeap;
 /// A queue of events. The heap only moves their times and indexes, not the events.
 #[derive(Clone, Debug)]
 pub struct Queue<T> {
-    heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
+    heap: BinaryHeap<Reverse<Entry>>,
     events: Vec<Option<T>>,
+    /// Unused slots of `events`.
     free: Vec<usize>,
-    made: u64,
+    /// Sequence number of the last event that was added.
+    last_sequence: u64,
+}
+
+/// The position of an event in the order, and its slot.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Entry {
+    at: u64,
+    sequence: u64,
+    slot: usize,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { heap: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), made: 0 }
+        Queue { heap: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), last_sequence: 0 }
     }
 }
 
 impl<T> Queue<T> {
     /// Adds an event that happens at `at`.
     pub fn push(&mut self, at: u64, event: T) {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
         });
-        self.events[place] = Some(event);
-        self.made += 1;
-        self.heap.push(Reverse((at, self.made, place)));
+        self.events[slot] = Some(event);
+        self.last_sequence += 1;
+        self.heap.push(Reverse(Entry { at, sequence: self.last_sequence, slot }));
     }
 
     /// Returns the time of the next event.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
-        self.heap.peek().map(|Reverse((at, ..))| *at)
+        self.heap.peek().map(|Reverse(entry)| entry.at)
     }
 
     /// Removes and returns the next event, with its time.
     pub fn pop(&mut self) -> Option<(u64, T)> {
-        let Reverse((at, _, place)) = self.heap.pop()?;
-        self.free.push(place);
-        let event = self.events[place].take().expect("each place in the heap holds an event");
+        let Reverse(Entry { at, slot, .. }) = self.heap.pop()?;
+        self.free.push(slot);
+        let event = self.events[slot].take().expect("each slot in the heap holds an event");
         Some((at, event))
     }
 }

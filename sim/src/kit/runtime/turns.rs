@@ -39,12 +39,12 @@ struct State {
 }
 
 impl State {
-    /// Gives the turn to a random thread. Returns whether it was given to another one than `own`.
-    fn next(&mut self, own: u64) -> bool {
+    /// Gives the turn to a random thread, and returns its number.
+    fn next(&mut self) -> u64 {
         let place = below(&mut self.choices, self.threads.len());
         let next = self.threads.iter().nth(place);
         self.running = next.copied().unwrap_or_default();
-        self.running != own
+        self.running
     }
 }
 
@@ -61,7 +61,12 @@ impl Turns {
     /// Offers the turn to the other threads. In one of three cases a random thread goes on.
     pub fn pass(&self) {
         let mut state = lock(&self.0.state);
-        if state.threads.len() > 1 && state.choices.chance(1, 3) && state.next(OWN.get()) {
+        let switches = state.threads.len() > 1 && state.choices.chance(1, 3);
+        if !switches {
+            return;
+        }
+        let next = state.next();
+        if next != OWN.get() {
             drop(state);
             self.await_turn();
         }
@@ -71,7 +76,8 @@ impl Turns {
     pub fn wait_until(&self, is_over: impl Fn() -> bool) {
         while !is_over() {
             assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
-            if lock(&self.0.state).next(OWN.get()) {
+            let next = lock(&self.0.state).next();
+            if next != OWN.get() {
                 self.await_turn();
             }
         }
@@ -105,7 +111,7 @@ impl Turns {
                 state.panic.get_or_insert(panic);
             }
             state.threads.remove(&own);
-            state.next(own);
+            state.next();
             turns.0.changed.notify_all();
         };
         std::thread::Builder::new().spawn(run).expect("the system can start a thread");

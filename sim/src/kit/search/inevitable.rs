@@ -219,7 +219,9 @@ fn play_all(
     let failed: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run| {
         let place = to_usize(run / question.draws);
-        failed[place].fetch_add(breaks(times[place], run % question.draws).into(), Ordering::Relaxed);
+        if breaks(times[place], run % question.draws) {
+            failed[place].fetch_add(1, Ordering::Relaxed);
+        }
         true
     });
     let share = |(at, failed): (&Duration, AtomicU64)| Share { at: *at, failed: failed.into_inner() };

@@ -16,12 +16,13 @@ pub const COVERING_SEEDS: u64 = 800;
 
 /// Calls `work` for each seed of a shard (the i-th of n), on `jobs` threads. Stops when `work` returns `false`.
 pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
+    let (shard_number, shard_count) = shard;
     let seeds = Mutex::new(seeds);
     let is_done = AtomicBool::new(false);
     let run = || {
         while !is_done.load(Ordering::Relaxed) {
             let Some(seed) = lock(&seeds).next() else { return };
-            if seed % shard.1 == shard.0 % shard.1 && !work(seed) {
+            if seed % shard_count == shard_number % shard_count && !work(seed) {
                 is_done.store(true, Ordering::Relaxed);
             }
         }

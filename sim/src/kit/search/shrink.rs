@@ -56,7 +56,7 @@ pub fn shrink_any<S: Shrink, V>(
 /// The violation of a run and its simulated time, if the run has failed.
 type Failure<V> = Option<(V, Duration)>;
 
-/// The means of a search.
+/// The budget and the callbacks of a search.
 pub(crate) struct Shrinker<'a, S, V> {
     pub(crate) runs_max: u64,
     /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on it.
@@ -81,11 +81,13 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         best
     }
 
-    /// Makes the first candidate the best one that breaks the same rule, and returns its place among them.
+    /// Adopts the first candidate that breaks the same rule as the best scenario, and returns its index.
     fn try_first(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
         let is_new = |scenario: &S| *scenario != best.scenario && scenario.is_within_budget();
-        let candidates =
-            candidates.into_iter().enumerate().filter_map(|(place, it)| Some((place, it.filter(is_new)?)));
+        let candidates = candidates
+            .into_iter()
+            .enumerate()
+            .filter_map(|(place, candidate)| Some((place, candidate.filter(is_new)?)));
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
         let (places, scenarios): (Vec<usize>, Vec<S>) = candidates.take(runs_left).unzip();
         let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.fail);

@@ -36,7 +36,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// Returns the order of this process, if it is a child.
+    /// Returns the plan of this process, if it is a child.
     pub(super) fn received() -> Option<Order> {
         serde_json::from_str(&env::var(ORDER).ok()?).ok()
     }
@@ -61,7 +61,7 @@ impl Order {
     }
 }
 
-/// Lets a child run a test on a directory, and die in a commit after the one that it `survives`.
+/// Lets a child run a test on a directory, and die in a commit after `survives`.
 pub(super) fn kill_in_commit(test: &str, path: &Path, survives: u64, random: &mut Stream) {
     let percent = rivven_cluster::primitives::saturating_u32(random.between(1, 200));
     let order = Order { test: test.to_owned(), path: path.to_owned(), survives, percent };
@@ -73,7 +73,8 @@ pub(super) fn kill_in_commit(test: &str, path: &Path, survives: u64, random: &mu
     };
     let order = serde_json::to_string(&order).expect("a temporary path is UTF-8");
     let output = child.env(ORDER, order).output().expect("the program can start itself");
-    let [printed, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.signal() == Some(Signal::KILL.as_raw()),
         "the child process has not reached the test {test}, or has failed in it:\n{printed}{errors}"

@@ -11,7 +11,7 @@ use crate::kit::runtime::choice::pick;
 /// Number of databases in a test, and of the processes that open each one.
 const DATABASES: u64 = 40;
 const PROCESSES: u64 = 6;
-/// Most commits of a process.
+/// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
 const ADVICE: &str =
     "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";

@@ -110,7 +110,9 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
             let sync = random.chance(1, 2);
             apply::<R>(&mut database, seed, number);
             commit(&mut database, number, sync);
-            synced = if sync && number < last { number } else { synced };
+            if sync && number < last {
+                synced = number;
+            }
         }
         apply::<R>(&mut database, seed, last + 1);
         medium.cut(cut, &mut random);
@@ -141,37 +143,41 @@ fn check_after_crash(number: u64, found: &Contents, history: &[Contents], synced
 ///
 /// Panics if the database violates this.
 pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
-    let media = [(); 2].map(|()| R::Medium::default());
-    let mut original = filled::<R>(&media[0], seed);
-    let mut copy = filled::<R>(&media[1], !seed);
+    let original_medium = R::Medium::default();
+    let copy_medium = R::Medium::default();
+    let mut original = filled::<R>(&original_medium, seed);
+    let mut copy = filled::<R>(&copy_medium, !seed);
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
     if copy.copy_method() == CopyMethod::File {
-        install(&mut copy, &media[1], &[]);
+        install(&mut copy, &copy_medium, &[]);
         assert_eq!(
-            contents(&Versioned(copy.view().expect(SOUND), 1)),
+            contents(&Versioned { view: copy.view().expect(SOUND), version: 1 }),
             Contents::default(),
             "an empty file is a new database"
         );
         let expected = contents(&view);
         apply::<R>(&mut original, seed, TRANSACTIONS + 1);
         commit(&mut original, TRANSACTIONS + 1, true);
-        install(&mut copy, &media[1], &file_of(&view));
+        install(&mut copy, &copy_medium, &file_of(&view));
         assert_eq!(committed(&copy), expected, "the file must have the rows and the journal of its view");
         apply::<R>(&mut copy, seed, TRANSACTIONS + 1);
         commit(&mut copy, TRANSACTIONS + 1, false);
     } else {
-        copy = copy_rows::<R>(&view, copy, &media[1]);
+        copy = copy_rows::<R>(&view, copy, &copy_medium);
     }
     for number in TRANSACTIONS + 2..=2 * TRANSACTIONS {
-        assert_eq!(committed(&copy).0, committed(&original).0, "a copy must have the rows of the original");
-        let [ours, theirs] = [&mut copy, &mut original].map(|database| {
-            let answers = apply::<R>(database, seed, number);
-            commit(database, number, false);
-            answers
-        });
         assert_eq!(
-            ours, theirs,
+            committed(&copy).rows,
+            committed(&original).rows,
+            "a copy must have the rows of the original"
+        );
+        let copy_answers = apply::<R>(&mut copy, seed, number);
+        commit(&mut copy, number, false);
+        let original_answers = apply::<R>(&mut original, seed, number);
+        commit(&mut original, number, false);
+        assert_eq!(
+            copy_answers, original_answers,
             "a copy must answer like the original; does `rows` leave out a part of the state?"
         );
     }
@@ -188,7 +194,7 @@ fn filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
 
 /// Copies a view row by row, across restarts.
 fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R::Medium) -> R::Database {
-    let version = view.1;
+    let version = view.version;
     copy.clear_as(1)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
@@ -197,7 +203,7 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
     copy.commit(&[], false).expect(SOUND);
     assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
     let mut copied = Rows::new();
-    let all = contents(view).0;
+    let all = contents(view).rows;
     assert!(all.len() > 1, "the commands must create several rows");
     while copied.len() < all.len() {
         let next = rows_after(view, copied.last().map(|(key, _)| &key[..]), 2);
@@ -216,7 +222,7 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
     copy
 }
 
-fn file_of(Versioned(view, _): &Versioned) -> Vec<u8> {
+fn file_of(Versioned { view, .. }: &Versioned) -> Vec<u8> {
     let mut file = vec![0; to_usize(view.file_length().expect(SOUND))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
         view.read_file(offset, buffer).expect(SOUND);
@@ -245,7 +251,7 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
         if database.copy_method() == CopyMethod::File {
             install(&mut database, &medium, &file_of(view));
         } else {
-            database.clear_as(view.1).expect(SOUND);
+            database.clear_as(view.version).expect(SOUND);
             sync(&mut database);
         }
         let new = committed(&database);

@@ -11,6 +11,8 @@ use rivven_cluster::state_machine::{Context, Database, DatabaseResult, View};
 use super::medium::Medium;
 
 pub(super) const SOUND: &str = "the disk has no fault";
+/// Distance between the numbers of two records in the journal, so that they differ in several bytes.
+const RECORD_STRIDE: u64 = 255;
 
 /// A [`Database`] under test, and its workload.
 pub trait DatabaseRig {
@@ -33,21 +35,33 @@ pub trait DatabaseRig {
 
 pub(super) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The rows of a view, and the records of its journal.
-pub(super) type Contents = (Rows, Vec<u64>);
+/// What a view contains.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(super) struct Contents {
+    pub(super) rows: Rows,
+    /// Numbers of the records in the journal.
+    journal: Vec<u64>,
+}
 
 /// A view, and the version of its rows.
-pub(super) struct Versioned(pub(super) Box<dyn View>, pub(super) u16);
+pub(super) struct Versioned {
+    pub(super) view: Box<dyn View>,
+    pub(super) version: u16,
+}
 
 fn latest_version(database: &impl Database) -> u16 {
     *database.rules().versions().end()
 }
 
 pub(super) fn view_of(database: &impl Database) -> Versioned {
-    Versioned(database.view().expect(SOUND), latest_version(database))
+    Versioned { view: database.view().expect(SOUND), version: latest_version(database) }
 }
 
-pub(super) fn rows_after(Versioned(view, version): &Versioned, after: Option<&[u8]>, limit: usize) -> Rows {
+pub(super) fn rows_after(
+    Versioned { view, version }: &Versioned,
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Rows {
     let mut rows = Rows::new();
     let mut add = |key: &[u8], value: &[u8]| {
         assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
@@ -61,15 +75,15 @@ pub(super) fn rows_after(Versioned(view, version): &Versioned, after: Option<&[u
 /// Reads a view. Each record holds its own number.
 pub(super) fn contents(view: &Versioned) -> Contents {
     let first_from = |from: u64| {
-        let (number, record) = view.0.journal(from).expect(SOUND)?;
+        let (number, record) = view.view.journal(from).expect(SOUND)?;
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
         assert!(number >= from, "`journal({from})` must not return record {number}");
         Some(number)
     };
-    (
-        rows_after(view, None, usize::MAX),
-        core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
-    )
+    Contents {
+        rows: rows_after(view, None, usize::MAX),
+        journal: core::iter::successors(first_from(0), |last| first_from(last + 1)).collect(),
+    }
 }
 
 pub(super) fn committed(database: &impl Database) -> Contents {
@@ -86,7 +100,7 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 /// Creates a database as a node does, and raises it to its latest version.
 pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
     let mut database = R::open(medium.attach()).expect(SOUND);
-    let new = contents(&Versioned(database.view().expect(SOUND), 1));
+    let new = contents(&Versioned { view: database.view().expect(SOUND), version: 1 });
     assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
     database.initialize().expect(SOUND);
     if latest_version(&database) > 1 {
@@ -119,10 +133,10 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
     answers
 }
 
-/// Commits transaction `number` with a new record, and deletes an old one. The numbers differ in several bytes.
+/// Commits transaction `number` with a new record, and deletes an old one.
 pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
-    let new = number * 255;
-    let old = number.saturating_sub(3) * 255;
+    let new = number * RECORD_STRIDE;
+    let old = number.saturating_sub(3) * RECORD_STRIDE;
     database.commit(&[(old, None), (new, Some(new.to_le_bytes().to_vec()))], sync)?;
     if sync { database.sync_commits() } else { Ok(()) }
 }
@@ -139,14 +153,15 @@ pub(super) fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Conte
     for number in 1..=transactions {
         apply::<R>(&mut twin, seed, number);
         commit(&mut twin, number, false);
-        let (rows, records) = committed(&twin);
-        let expected: Vec<u64> = (number.saturating_sub(2).max(1)..=number).map(|kept| kept * 255).collect();
-        assert_eq!(records, expected, "`commit` must apply all changes of the journal");
-        all.push((rows, records));
+        let found = committed(&twin);
+        let expected: Vec<u64> =
+            (number.saturating_sub(2).max(1)..=number).map(|kept| kept * RECORD_STRIDE).collect();
+        assert_eq!(found.journal, expected, "`commit` must apply all changes of the journal");
+        all.push(found);
     }
     all
 }
 
-pub(super) fn last_commit((_, records): &Contents) -> u64 {
-    records.last().map_or(0, |record| record / 255)
+pub(super) fn last_commit(contents: &Contents) -> u64 {
+    contents.journal.last().map_or(0, |record| record / RECORD_STRIDE)
 }

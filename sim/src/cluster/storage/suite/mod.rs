@@ -70,8 +70,7 @@ impl Life {
 
     /// Creates a generator that takes its randomness from `choices`.
     pub fn of(choices: Stream) -> Life {
-        let (durable, records) = Default::default();
-        Life { choices, durable, records, saved: None, batches: 0 }
+        Life { choices, durable: Durable::default(), records: Logs::default(), saved: None, batches: 0 }
     }
 
     /// Generates the next operation.
@@ -96,7 +95,11 @@ impl Life {
         }
         if let Some(snapshot) = self.saved.take() {
             let is_own = snapshot.at.index <= self.last().index;
-            *(if is_own { &mut batch.compact } else { &mut batch.snapshot }) = Some(snapshot);
+            if is_own {
+                batch.compact = Some(snapshot);
+            } else {
+                batch.snapshot = Some(snapshot);
+            }
             return Step::Write(batch);
         }
         match self.choices.below(8) {
@@ -377,7 +380,9 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
         rig.settle();
         let found = store.recover().expect("it was opened");
-        if let Some(step) = in_flight.take().filter(|_| found != life.durable) {
+        if let Some(step) = in_flight.take()
+            && found != life.durable
+        {
             life.done(&step);
         }
         assert!(found == life.durable, "process {process} finds another state");

@@ -17,7 +17,7 @@ use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
 use super::listing::Listing;
-use super::stored::{Image, InterruptedWrite, StoredDisk};
+use super::stored::{BatchImage, Image, InterruptedWrite, StoredDisk};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
@@ -44,6 +44,7 @@ pub(super) struct NodeDisk {
 enum Write {
     /// It runs when its result is due, or before the next task.
     Late(StoreTask),
+    /// It has run, and this is its result.
     Begun(NodeInput),
 }
 
@@ -116,7 +117,7 @@ impl NodeDisk {
     }
 
     /// Opens the disk for a new process and reads the durable state. A store that is damaged or contradicts itself is
-    /// set aside.
+    /// quarantined.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         self.has_failed = false;
         let found = self.open_once(owner)?;
@@ -193,7 +194,7 @@ impl NodeDisk {
         }
     }
 
-    /// Sets the store aside, as if it were damaged. A process that starts on the disk finds nothing.
+    /// Quarantines the store, as if it were damaged. A process that starts on the disk finds nothing.
     pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
         match &mut self.log {
             LogDisk::Batches(disk) => {
@@ -238,7 +239,7 @@ impl NodeDisk {
         self.cut_log(cut, random)
     }
 
-    /// Does the same for the log only.
+    /// Like [`cut`](Self::cut), for the log only.
     pub(super) fn cut_log(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
         self.catch_up();
         self.write = None;
@@ -251,7 +252,10 @@ impl NodeDisk {
     /// Returns a copy of the durable content.
     pub(super) fn image(&self) -> Image {
         match &self.log {
-            LogDisk::Batches(disk) => Image::Durable(Box::new((disk.durable.clone(), disk.records.clone()))),
+            LogDisk::Batches(disk) => Image::Durable(Box::new(BatchImage {
+                durable: disk.durable.clone(),
+                records: disk.records.clone(),
+            })),
             LogDisk::Stored(disk) => disk.medium.image(),
         }
     }
@@ -261,7 +265,10 @@ impl NodeDisk {
     pub(super) fn replace(&mut self, image: Image) -> bool {
         let changes = self.image() != image;
         match (&mut self.log, image) {
-            (LogDisk::Batches(disk), Image::Durable(durable)) => (disk.durable, disk.records) = *durable,
+            (LogDisk::Batches(disk), Image::Durable(image)) => {
+                disk.durable = image.durable;
+                disk.records = image.records;
+            }
             (LogDisk::Stored(disk), image) => disk.replace(image),
             (LogDisk::Batches(_), Image::Blocks(_) | Image::Files(_)) => {
                 unreachable!("an image goes back to the disk that it was taken of")
@@ -339,8 +346,8 @@ impl NodeDisk {
         if self.has_failed || self.has_faults() {
             return UpkeepResult::Declined;
         }
-        let restored = self.stored().map(|disk| disk.store().upkeep(task));
-        restored.and_then(Result::ok).unwrap_or(UpkeepResult::Declined)
+        let Some(disk) = self.stored() else { return UpkeepResult::Declined };
+        disk.store().upkeep(task).unwrap_or(UpkeepResult::Declined)
     }
 
     /// Completes a task of upkeep.
@@ -358,7 +365,7 @@ impl NodeDisk {
         }
     }
 
-    /// Checks whether that limit has refused a write since the store was opened.
+    /// Checks whether a write has failed for lack of space since the store was opened.
     pub(super) fn has_lacked_room(&mut self) -> bool {
         self.folder().is_some_and(SimFolder::has_lacked_room)
     }
@@ -386,15 +393,15 @@ impl NodeDisk {
 
     /// Checks whether the file of a snapshot is still damaged.
     pub(super) fn has_damaged_snapshot(&self) -> bool {
-        let Some((folder, listing)) = self.folder().zip(self.listing()) else { return false };
+        let Some(folder) = self.folder() else { return false };
+        let Some(listing) = self.listing() else { return false };
         listing.snapshots.is_in(folder, listing.snapshots.current)
     }
 
     /// Checks whether a gap has replaced a segment with a hole.
     pub(super) fn has_replaced_a_hole(&mut self) -> bool {
-        let Some((folder, listing)) = self.folder().zip(self.listing()) else {
-            return false;
-        };
+        let Some(folder) = self.folder() else { return false };
+        let Some(listing) = self.listing() else { return false };
         listing.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
     }
 

@@ -8,7 +8,6 @@ use rivven_cluster::raft::Snapshot;
 
 use super::{LogDisk, NodeDisk, Write};
 use crate::cluster::storage::block_device::DiskFaults;
-use crate::cluster::world::stored::StoredDisk;
 
 impl NodeDisk {
     /// Starts the task of a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
@@ -25,6 +24,7 @@ impl NodeDisk {
         task.run(self)
     }
 
+    /// Runs the task of a deferred write, if there is one.
     pub(in crate::cluster::world) fn catch_up(&mut self) {
         if let Some(Write::Late(task)) = self.write.take_if(|write| matches!(write, Write::Late(_))) {
             self.write = Some(Write::Begun(task.run(self)));
@@ -71,7 +71,7 @@ impl NodeDisk {
         (DiskFaults { drops_pages: false, ..self.disk_faults() }) != DiskFaults::default()
     }
 
-    /// Changes the store, and notes whether that follows a failed change.
+    /// Changes the store, and records whether that follows a failed change.
     fn change<T>(
         &mut self,
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
@@ -134,7 +134,7 @@ impl Storage for NodeDisk {
 
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
-        self.change(|own| own.stored().map(StoredDisk::store).map_or(Ok(()), Storage::finish))?;
+        self.change(|own| own.stored().map_or(Ok(()), |disk| disk.store().finish()))?;
         self.settle();
         Ok(())
     }

@@ -36,8 +36,13 @@ pub(crate) struct SimDisk {
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
-    /// Operations in progress, with the time at which each one completes.
-    pub(super) under_way: Vec<(Instant, Completion)>,
+    pub(super) under_way: Vec<PendingOperation>,
+}
+
+/// An operation whose completion is delayed.
+pub(super) struct PendingOperation {
+    due: Instant,
+    completion: Completion,
 }
 
 impl SimDisk {
@@ -52,8 +57,8 @@ impl SimDisk {
         if self.latency.chance(1, self.shape.slow_write_in) {
             micros += self.latency.below(self.shape.slow_write * 1000);
         }
-        if let Some(most) = lock(&self.node_faults).slow(self.host) {
-            micros += self.latency.below(most * 1000);
+        if let Some(extra_millis_max) = lock(&self.node_faults).slow(self.host) {
+            micros += self.latency.below(extra_millis_max * 1000);
         }
         Duration::from_micros(micros)
     }
@@ -69,9 +74,9 @@ impl SimDisk {
         result
     }
 
-    fn finish_later(&mut self, done: Completion) {
+    fn finish_later(&mut self, completion: Completion) {
         let due = Instant::now() + self.draw_latency();
-        self.under_way.push((due, done));
+        self.under_way.push(PendingOperation { due, completion });
     }
 }
 
@@ -84,8 +89,9 @@ impl Disk for SimDisk {
     /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
-        let (Some(tasks), Some((due, _))) = (self.dedicated.clone(), self.under_way.last()) else { return };
-        let until = (Instant::now() + PAUSE_MAX).min(*due);
+        let Some(tasks) = self.dedicated.clone() else { return };
+        let Some(write) = self.under_way.last() else { return };
+        let until = (Instant::now() + PAUSE_MAX).min(write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
             tokio::task::yield_now().await;
@@ -114,10 +120,10 @@ impl Disk for SimDisk {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
             let mut further = 1..self.latency.between(1, 100);
             let result = job.run_while(|| further.next().is_some());
-            let takes = self.latency.below(2000);
+            let takes = Duration::from_micros(self.latency.below(2000));
             lock(&self.disk).database.settle();
             return Box::pin(async move {
-                sleep(Duration::from_micros(takes)).await;
+                sleep(takes).await;
                 result
             });
         }
@@ -147,11 +153,11 @@ impl Disk for SimDisk {
     }
 
     async fn completed(&mut self) -> Completion {
-        let next = (0..self.under_way.len()).min_by_key(|place| self.under_way[*place].0);
+        let next = (0..self.under_way.len()).min_by_key(|place| self.under_way[*place].due);
         let Some(place) = next else { return core::future::pending().await };
-        sleep_until(self.under_way[place].0).await;
+        sleep_until(self.under_way[place].due).await;
         let mut disk = lock(&self.disk);
-        let (_, completion) = self.under_way.remove(place);
+        let completion = self.under_way.remove(place).completion;
         match completion {
             Completion::Written(..) => disk.settle(),
             Completion::Saved(Ok(())) => disk.complete_save(),

@@ -73,11 +73,11 @@ impl NodeFaults {
     /// is none.
     pub(crate) fn write_failed(&mut self, node: u64) -> bool {
         let lasting = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let cause = lasting.into_iter().find(|kind| self.is_on(node, *kind));
+        let active = lasting.into_iter().find(|kind| self.is_on(node, *kind));
         let at_once =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
         let mut recent = at_once.into_iter().filter(|kind| self.last.contains_key(&(node, *kind)));
-        match cause.or_else(|| recent.next()) {
+        match active.or_else(|| recent.next()) {
             Some(kind) => self.count_effect(node, kind),
             None => false,
         }

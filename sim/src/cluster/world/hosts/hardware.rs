@@ -38,7 +38,7 @@ impl Hardware {
         lock(&self.disk).cut(cut, &mut random);
     }
 
-    /// Does the same for its log only, so that its process keeps the database.
+    /// Like [`cut`](Self::cut), for the log only, so that the process keeps the database.
     pub(crate) fn cut_log(&self, cut: Cut, mut random: Stream) {
         lock(&self.disk).cut_log(cut, &mut random);
     }
@@ -80,7 +80,6 @@ impl Hardware {
 
     /// Checks whether the disk has such a fault.
     pub(crate) fn has_disk_fault(&self) -> bool {
-        let faults = lock(&self.disk).disk_faults();
-        faults.is_full || faults.is_unreadable || faults.fails_next_sync
+        lock(&self.disk).disk_faults().causes_errors()
     }
 }

@@ -65,7 +65,7 @@ impl NetworkState {
         self.environment_at(self.datagrams.address_of(host)?, port, entropy, turnstile)
     }
 
-    /// The same at any address. One that no host has meets the faults of the clients.
+    /// Like [`environment`](Self::environment), at any address. An address of no host has the faults of the clients.
     pub(crate) fn environment_at(
         &self,
         ip: IpAddr,
@@ -103,6 +103,7 @@ impl Resolver for SimResolver {
         }
         let mut addresses = vec![SocketAddr::new((self.0.lookup)(named.node), name.port())];
         if names.are_stale {
+            // The earlier address comes first. While the name is outdated, it is the only one.
             let is_outdated =
                 lock(&self.0.outdated).get(&named.node).is_some_and(|until| sim_millis() < *until);
             let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));

@@ -39,13 +39,13 @@ impl Turnstile {
         }
     }
 
-    /// Pauses the tasks until the result is dropped, whether or not the turnstile is open.
+    /// Pauses the tasks until the result is dropped, whether or not the gate is open.
     pub(crate) fn block(self) -> Blocked {
         lock(&self.0).is_blocked = true;
         Blocked(self)
     }
 
-    /// Wraps a task so that it only runs while the turnstile is open.
+    /// Wraps a task so that it only runs while the gate is open.
     pub(crate) fn guard<T>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -69,7 +69,8 @@ pub(crate) struct Blocked(Turnstile);
 
 impl Drop for Blocked {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.0);
+        let Blocked(turnstile) = self;
+        let mut state = lock(&turnstile.0);
         state.is_blocked = false;
         for waker in state.waiting.drain(..) {
             waker.wake();

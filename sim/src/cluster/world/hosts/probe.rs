@@ -91,8 +91,10 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         if let Output::SaveSnapshot(snapshot) = output {
             self.app.saves(&mut lock(&self.site.checkers), self.node, snapshot);
         }
-        if let Output::Event(Event::Standing(standing)) = output {
-            lock(&self.site.counts).0 += u64::from(standing.role == Role::Leader);
+        if let Output::Event(Event::Standing(standing)) = output
+            && standing.role == Role::Leader
+        {
+            lock(&self.site.counts).elections += 1;
         }
     }
 
@@ -117,7 +119,9 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.ends_step(self.node, node, now);
         checkers.sessions_ended(self.node, &node.state_machine().take_ended());
         checkers.settled(self.node, outputs, node.standing(), node.indexes());
-        if let Some(standing) = node.standing().filter(|_| node.has_committed_in_its_term()) {
+        if let Some(standing) = node.standing()
+            && node.has_committed_in_its_term()
+        {
             checkers.shows_token(self.node, standing.term);
         }
         checkers.gossips(self.node, node.gossip());

@@ -40,8 +40,16 @@ pub(crate) struct Site {
     pub(crate) checkers: Arc<Mutex<Checkers>>,
     pub(crate) marks: Arc<Mutex<Coverage>>,
     pub(crate) trace: Arc<Mutex<Trace>>,
-    /// Number of won elections, and of process starts without the first start of each node.
-    pub(crate) counts: Arc<Mutex<(u64, u64)>>,
+    pub(crate) counts: Arc<Mutex<RunCounts>>,
+}
+
+/// Totals for the report of a run.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RunCounts {
+    /// Number of elections won.
+    pub(crate) elections: u64,
+    /// Number of process starts, excluding the first start of each node.
+    pub(crate) restarts: u64,
 }
 
 impl Site {

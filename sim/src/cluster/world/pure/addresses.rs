@@ -18,6 +18,6 @@ pub(super) fn address(node: u64) -> SocketAddr {
 /// Returns the node at a gossip address.
 pub(super) fn node_of(address: SocketAddr) -> Option<u64> {
     let SocketAddr::V4(address) = address else { return None };
-    let [ten, _, high, low] = address.ip().octets();
-    (ten == 10).then(|| u64::from(u16::from_be_bytes([high, low])))
+    let [10, _, high, low] = address.ip().octets() else { return None };
+    Some(u64::from(u16::from_be_bytes([high, low])))
 }

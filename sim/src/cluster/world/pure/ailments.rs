@@ -1,4 +1,4 @@
-//! Plays [ailments](Ailment), and checks at the end of each that the nodes have named it or got over it.
+//! Injects [gray failures](Ailment), and checks at the end of each that the nodes have reported it or recovered from it.
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Lane, Message, Node};
@@ -16,11 +16,11 @@ use crate::kit::runtime::MILLISECOND;
 
 /// Time for which a name is stale, in milliseconds.
 const STALE: u64 = 2500;
-/// Longest election timeouts within which a node must name a problem.
+/// Time within which a node must report a problem, in maximum election timeouts.
 const DIAGNOSED_WITHIN: u64 = 14;
 
 impl<A: Application> World<A> {
-    /// Returns the window of this ailment and its host, while it lasts.
+    /// Returns the window of this gray failure and its host, while it lasts.
     fn ailing(&self, wanted: Ailment) -> Option<(&Window, u64)> {
         let window = &self.scenario.faults[self.ailment?];
         let Fault::Ailment { node, what } = window.fault else { return None };
@@ -36,8 +36,10 @@ impl<A: Application> World<A> {
         if self.ailing(Ailment::SlowDisks).is_some() {
             return done + self.scenario.shape.election_max * MILLISECOND;
         }
-        let hung = self.ailing(Ailment::HungDisk).filter(|(_, node)| *node == host);
-        hung.map_or(done, |(window, _)| done.max((window.ends + 1) * MILLISECOND))
+        match self.ailing(Ailment::HungDisk) {
+            Some((window, node)) if node == host => done.max((window.ends + 1) * MILLISECOND),
+            _ => done,
+        }
     }
 
     pub(super) fn blocks_gossip(&self, from: u64, to: u64) -> bool {
@@ -46,9 +48,12 @@ impl<A: Application> World<A> {
 
     /// Returns the host that a dial of `from` reaches at the name of `host`.
     pub(super) fn host_at(&self, from: u64, host: u64) -> Option<u64> {
-        let stale = self.ailing(Ailment::StaleName).filter(|(_, node)| *node == host);
-        if stale.is_some_and(|(window, _)| self.now < (window.begins + STALE) * MILLISECOND) {
-            return Some(self.neighbor(host)).filter(|other| *other != from);
+        if let Some((window, node)) = self.ailing(Ailment::StaleName)
+            && node == host
+            && self.now < (window.begins + STALE) * MILLISECOND
+        {
+            let neighbor = self.neighbor(host);
+            return (neighbor != from).then_some(neighbor);
         }
         (!self.ails(host, Ailment::Nat)).then_some(host)
     }
@@ -73,7 +78,7 @@ impl<A: Application> World<A> {
         (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[place(host)].node()?)))
     }
 
-    /// Begins an ailment, if all nodes have recovered from the earlier faults.
+    /// Begins a gray failure, if all nodes have recovered from the earlier faults.
     pub(super) fn begin_ailment(&mut self, fault: usize, host: u64, what: Ailment) {
         let ready = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
         if u64::try_from(ready) != Ok(self.scenario.shape.nodes) {
@@ -119,7 +124,7 @@ impl<A: Application> World<A> {
             if what == Ailment::SlowDisks && self.is_handing_over() {
                 self.checkers.exempt(Exemption::SlowHandOver);
             }
-            let verdict = self.judge_ailment(host, what).or_else(|what| broken(Rule::Diagnosis, what));
+            let verdict = self.judge_ailment(host, what).or_else(|reason| broken(Rule::Diagnosis, reason));
             self.checkers.judge(Rule::Diagnosis, verdict);
         }
         self.ailment = None;
@@ -175,12 +180,10 @@ impl<A: Application> World<A> {
         follower: Option<&Node<S>>,
         leader: Option<&Node<S>>,
     ) -> bool {
-        let Some((follower, leader)) = follower.zip(leader) else { return false };
-        let since = self.elected_at + self.scenario.shape.election_max * DIAGNOSED_WITHIN * MILLISECOND;
-        let lag = |of: &Node<S>, to: &Node<S>| {
-            Some(to.indexes()?.commit.value().saturating_sub(of.indexes()?.last.value()))
-        };
-        since <= self.now && lag(follower, leader).is_some_and(|entries| entries > 0)
+        let Some(follower_log) = follower.and_then(Node::indexes) else { return false };
+        let Some(leader_log) = leader.and_then(Node::indexes) else { return false };
+        let deadline = self.elected_at + self.scenario.shape.election_max * DIAGNOSED_WITHIN * MILLISECOND;
+        deadline <= self.now && follower_log.last < leader_log.commit
     }
 
     fn reaches(&self, from: u64, host: u64) -> bool {
@@ -188,6 +191,6 @@ impl<A: Application> World<A> {
         self.hosts[place(from)]
             .process
             .as_ref()
-            .is_none_or(|process| process.links.values().any(|it| *it == id))
+            .is_none_or(|process| process.links.values().any(|peer| *peer == id))
     }
 }

@@ -1,6 +1,6 @@
 //! The progress of a fault that waits for a step of a transition.
 
-/// A fault that waits for its step.
+/// A targeted fault that waits for its step.
 pub(super) struct Aim {
     /// Index of the fault in the plan.
     pub(super) place: usize,

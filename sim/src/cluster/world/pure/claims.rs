@@ -12,9 +12,13 @@ use crate::cluster::observe::questions::{answers, questions};
 
 /// What the answer to a question claims about committed records.
 enum Claim {
+    /// The batch with this producer sequence is committed.
     Has(Stamp),
+    /// These are the records from an offset on. `asked_in` is the epoch in which the node led when the request arrived.
     From { consume: Consume, asked_in: Option<LeaderEpoch> },
+    /// The partition ends at this offset.
     End { asked_in: Option<LeaderEpoch> },
+    /// The records before an offset are deleted.
     Deleted,
 }
 
@@ -53,39 +57,44 @@ impl Claims {
                 PartitionRequest::Offsets => Some(Claim::End { asked_in }),
                 PartitionRequest::Produce(_) => None,
             };
-            self.open.extend(claim.map(|claim| ((session, tag), (partition, claim))));
+            if let Some(claim) = claim {
+                self.open.insert((session, tag), (partition, claim));
+            }
         }
     }
 
     /// Returns what a reply claims.
     pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
-        let seen = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
-        {
-            ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
+        let response = |(tag, answer): (u64, Option<Answer>)| {
+            let (partition, claim) = self.open.remove(&(session, tag))?;
+            claim.response(partition, answer?)
+        };
+        answers(reply).into_iter().filter_map(response).collect()
+    }
+}
+
+impl Claim {
+    /// Returns what a client learns about a partition from `answer`, if anything.
+    fn response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
+        match (self, answer) {
+            (Claim::Has(stamp), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
-            ((partition, Claim::From { consume, .. }), Answer::Consumed { batches, .. })
-                if !batches.is_empty() =>
-            {
+            (Claim::From { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
-            (
-                (partition, Claim::From { consume, asked_in }),
-                Answer::Consumed { high_watermark: end, .. },
-            ) => (consume.from >= end && !consume.from_anybody).then_some(ClientResponse::End {
-                partition,
-                end,
-                asked_in,
-            }),
-            ((partition, Claim::End { asked_in }), Answer::Offsets { high_watermark: end, .. }) => {
+            (Claim::From { consume, asked_in }, Answer::Consumed { high_watermark: end, .. }) => {
+                let shows_end = consume.from >= end && !consume.from_anybody;
+                shows_end.then_some(ClientResponse::End { partition, end, asked_in })
+            }
+            (Claim::End { asked_in }, Answer::Offsets { high_watermark: end, .. }) => {
                 Some(ClientResponse::End { partition, end, asked_in })
             }
-            ((partition, Claim::Deleted), Answer::Offsets { start, .. }) => {
+            (Claim::Deleted, Answer::Offsets { start, .. }) => {
                 Some(ClientResponse::Deleted { partition, start })
             }
             (_, _) => None,
-        };
-        answers(reply).into_iter().filter_map(seen).collect()
+        }
     }
 }

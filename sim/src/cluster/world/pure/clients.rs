@@ -24,7 +24,7 @@ impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, number: u64) {
         let count = self.scenario.shape.nodes;
         // Each client begins with another node.
-        let order = (0..count).map(|place| (number + place) % count + 1);
+        let order = (0..count).map(|step| (number + step) % count + 1);
         let mut nodes = Nodes::new(order.map(|node| Names::default().own(node).name()).collect());
         let own = number.is_multiple_of(3).then_some(number % count + 1);
         if let Some(own) = own {
@@ -84,9 +84,10 @@ impl<A: Application> World<A> {
     pub(super) fn answer_arrives(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.instant();
         let Attempt { client, request: id, number, .. } = attempt;
-        if let Some(paused) = self.clients.get(place(client)).filter(|client| client.paused_until > self.now)
+        if let Some(receiver) = self.clients.get(place(client))
+            && receiver.paused_until > self.now
         {
-            return self.queue.push(paused.paused_until, Event::Answer { attempt, outcome });
+            return self.queue.push(receiver.paused_until, Event::Answer { attempt, outcome });
         }
         self.trace
             .draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.request_id(), &outcome));
@@ -116,7 +117,7 @@ impl<A: Application> World<A> {
                     let node = Address::of(&to).node;
                     let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
-                    let attempt = Attempt::new(client.number, (id, attempt), node);
+                    let attempt = Attempt::new(client.number, id, attempt, node);
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
                     // A client that still runs is not in a process that stays paused.
@@ -127,7 +128,9 @@ impl<A: Application> World<A> {
                     let now = self.instant();
                     let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.done(now, &result, &client.machine));
-                    if let Some((attempt, request)) = client.last_command.take().filter(|_| result.is_ok()) {
+                    if let Some((attempt, request)) = client.last_command.take()
+                        && result.is_ok()
+                    {
                         self.duplicate_later(attempt, request);
                     }
                     self.call_is_done(place, id, result);

@@ -8,8 +8,8 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
-use super::World;
 use super::host::Host;
+use super::{World, fault_key};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
@@ -51,7 +51,7 @@ impl<A: Application> World<A> {
         if !database.keeps_state || durable.snapshot.is_none() {
             return;
         }
-        // Without room for two states, a node deletes the old one.
+        // Without space for two states, a node deletes the old one.
         if self.app.has_hoarders() || !damaged_nodes(&self.scenario.faults).is_empty() {
             return self.checkers.exempt(Exemption::UncheckedCopy);
         }
@@ -67,7 +67,10 @@ impl<A: Application> World<A> {
 
     /// If the quorum awaits a large state, adds the space that it needs and records its progress on a slow link.
     pub(super) fn watch_awaited_state(&mut self) {
-        let Some(limits) = self.scenario.shape.on_disk.filter(|limits| limits.fills) else { return };
+        let Some(limits) = self.scenario.shape.on_disk else { return };
+        if !limits.fills {
+            return;
+        }
         let mut leader = None;
         let mut without_room = Vec::new();
         let mut fetched = 0;
@@ -86,7 +89,7 @@ impl<A: Application> World<A> {
             }
         }
         let Some(leader) = leader else { return };
-        // No deletion can commit, so only an operator can make room.
+        // No deletion can commit, so only an operator can add space.
         for place in without_room {
             if !limits.copies_file
                 && let Some(new_rows) = self.row_bytes(leader)
@@ -136,7 +139,7 @@ impl<A: Application> World<A> {
         let mut disk = DatabaseDisk::default();
         let mut memory = A::Memory::default();
         let Ok(mut machine) = disk.open(&self.app, 1) else { return DatabaseImage::default() };
-        let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
+        let choices = self.choices.stream(Draw::Fault, fault_key(window.id));
         let stride = *pick(choices, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
             if let Call::Command(command) =

@@ -34,6 +34,7 @@ impl<A: Application> World<A> {
         let node = random.between(1, self.scenario.shape.nodes + 1);
         let pick = random.draw();
         let restarts = random.chance(1, 4);
+        // The bits of `pick` select the target of the damage, and whether the checkpoint is lost.
         if pick % 16 == 1 {
             return self.damage_snapshot(node, id);
         }
@@ -59,7 +60,8 @@ impl<A: Application> World<A> {
         };
         let id = window.id;
         for node in 1..=self.scenario.shape.nodes {
-            if !core::mem::replace(&mut self.host(node).has_decayed_at_rest, true) {
+            if !self.host(node).has_decayed_at_rest {
+                self.host(node).has_decayed_at_rest = true;
                 self.damage_snapshot(node, id);
             }
         }
@@ -99,7 +101,7 @@ impl<A: Application> World<A> {
         let takes_a_copy = |kind: FaultKind| {
             kind != FaultKind::Decay && (kind.damages() || kind.is_request() || kind.is_operation())
         };
-        1 + usize::from(self.scenario.faults.iter().any(|window| takes_a_copy(window.fault.kind())))
+        if self.scenario.faults.iter().any(|window| takes_a_copy(window.fault.kind())) { 2 } else { 1 }
     }
 
     /// Raises the rate of the scrub of a node that has started, if records decay in this run.
@@ -130,13 +132,15 @@ impl<A: Application> World<A> {
     ///
     /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
     fn last_copies(&self, node: u64) -> Vec<Upkeep> {
-        let Some(own) = self.hosts[place(node)].disk.listing().filter(|own| own.has_decayed()) else {
+        let Some(own) = self.hosts[place(node)].disk.listing() else { return Vec::new() };
+        if !own.has_decayed() {
             return Vec::new();
-        };
+        }
         let intact: BTreeSet<_> =
             self.hosts.iter().filter_map(|host| host.disk.listing()).flat_map(Listing::intact).collect();
-        let restore = |key: (PartitionId, Offset)| {
-            Some(Upkeep::Repair { partition: key.0, batches: vec![own.originals.get(&key)?.clone()] })
+        let restore = |(partition, first): (PartitionId, Offset)| {
+            let original = own.originals.get(&(partition, first))?;
+            Some(Upkeep::Repair { partition, batches: vec![original.clone()] })
         };
         own.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
     }

@@ -10,9 +10,10 @@ use rivven_cluster::node::{
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Snapshot;
 
-use super::World;
-use super::event::Event;
+use super::event::{CompletedUpkeep, Event};
+use super::host::SlowSync;
 use super::interface::Arrival;
+use super::{World, fault_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, LogUsage, Rule};
 use crate::cluster::scenario::shape::Store;
@@ -46,12 +47,15 @@ impl<A: Application> World<A> {
             }
             None => {
                 let result = self.run_task(node, task);
-                let Some((task, done)) = self.host(node).disk.take_upkeep() else {
+                let Some((task, upkeep_result)) = self.host(node).disk.take_upkeep() else {
                     return self.end_maintenance(node, result);
                 };
-                let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
-                self.queue
-                    .push(at, Event::UpkeepDone { node, process, done: Box::new((task, done, result)) });
+                let (_, write_micros_max) = self.scenario.shape.write_micros;
+                let done = Box::new(CompletedUpkeep { task, result: upkeep_result, input: result });
+                self.queue.push(
+                    self.now + write_micros_max * MICROSECOND,
+                    Event::UpkeepDone { node, process, done },
+                );
             }
         }
     }
@@ -96,15 +100,16 @@ impl<A: Application> World<A> {
     pub(super) fn write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
         let shape = &self.scenario.shape;
         let stream = self.choices.stream(Draw::Disk, node);
-        let mut micros = stream.between(shape.write_micros.0, shape.write_micros.1);
+        let (least, most) = shape.write_micros;
+        let mut micros = stream.between(least, most);
         if stream.chance(1, shape.slow_write_in) {
             micros += stream.below(shape.slow_write * 1000);
         }
         let is_late = stream.chance(1, 4);
         let place = super::place(node);
-        if let Some((most, fault)) = self.hosts[place].slow {
-            let window = &self.scenario.faults[fault];
-            micros += self.choices.choose(Draw::Fault, window.id * 10_000, most * 1000);
+        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[place].slow {
+            let window = &self.scenario.faults[fault_index];
+            micros += self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * 1000);
             self.effects.count(window.id, FaultKind::SlowSync);
         }
         let done = self.delay_write(node, self.now + micros * MICROSECOND);
@@ -120,7 +125,8 @@ impl<A: Application> World<A> {
             && let Some(segment) = host.disk.current_segment()
         {
             // This write may begin one more.
-            let used = (segment + 1).saturating_sub(core::mem::replace(&mut host.compacted_in, segment));
+            let used = (segment + 1).saturating_sub(host.compacted_in);
+            host.compacted_in = segment;
             host.segments_per_snapshot = host.segments_per_snapshot.max(used);
         }
         if let Some(task) = task {
@@ -168,8 +174,9 @@ impl<A: Application> World<A> {
         self.finish_later(node, result);
     }
 
-    /// Records the present faults of a disk before an operation, which may be the first one after a write was submitted, and
-    /// then carries the write out, too. Returns all faults since then.
+    /// Returns the faults that a disk has had since its write in progress was submitted, and records them for that write.
+    ///
+    /// Call it before each operation of the disk, because the operation may run a deferred write first.
     fn note_faults_of_write(&mut self, node: u64) -> DiskFaults {
         let host = self.host(node);
         let faults = host.faults_at_write.or(host.disk.disk_faults());
@@ -200,15 +207,15 @@ impl<A: Application> World<A> {
     }
 
     /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
-    /// changed before the result arrives. That is a fault, which a healthy node on trial does not have. It does not
+    /// changed before the result arrives. That is a fault, which a healthy node in liveness mode does not have. It does not
     /// begin after the deadline of the run, which would not wait for its end.
     pub(super) fn tell_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
         let now = self.now / MILLISECOND;
         let may_be_slow = !shape.is_on_trial_at(now) && now < shape.ends;
         let stream = self.choices.stream(Draw::Plan, node);
-        let most = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
-        let delay = stream.below(most) * MILLISECOND;
+        let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
+        let delay = stream.below(millis_max) * MILLISECOND;
         self.phases.delay_result(shape, now, (self.now + delay) / MILLISECOND);
         let process = self.host(node).started;
         self.queue.push(self.now + delay, Event::Input { node, process, input: result.into() });
@@ -287,9 +294,10 @@ impl<A: Application> World<A> {
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further
     /// failures in the same process follow from the first one and are ignored.
     fn explain_failure(&mut self, node: u64, before: DiskFaults, reason: &str) {
-        if core::mem::replace(&mut self.host(node).has_failed, true) {
+        if self.host(node).has_failed {
             return;
         }
+        self.host(node).has_failed = true;
         if before.is_full {
             self.count_effect(node, FaultKind::FullDisk);
         } else if before.is_unreadable {

@@ -13,6 +13,9 @@ use crate::cluster::world::names::Address;
 /// Number of the first client of a program. The clients of the application have lower numbers.
 pub(super) const FIRST_CLIENT: u64 = 2000;
 
+/// Number of the host of all clients, in the path of a link.
+pub(super) const CLIENT_HOST: u64 = 0;
+
 /// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
 #[derive(Debug)]
 pub(super) enum Event {
@@ -31,11 +34,11 @@ pub(super) enum Event {
     /// A read that later tasks may have overtaken reaches the store.
     Read { node: u64, process: u64, task: StoreTask },
     /// The store of a node has completed a task of the scrub or the repair.
-    UpkeepDone { node: u64, process: u64, done: Box<(Upkeep, UpkeepResult, NodeInput)> },
+    UpkeepDone { node: u64, process: u64, done: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
-    /// A gossip question arrives. `asker` is the node that asks, its process, and the number of the call there.
-    Asked { node: u64, asker: (u64, u64, CallId), question: Question },
+    /// A gossip request arrives.
+    Asked { node: u64, asker: Requester, question: Question },
     /// A node reads its wall clock.
     Wall { node: u64, process: u64 },
     /// The timer of a node fires. Its deadline may have passed.
@@ -101,6 +104,24 @@ impl Event {
     }
 }
 
+/// A task of the scrub or the repair that the store has run.
+#[derive(Debug)]
+pub(super) struct CompletedUpkeep {
+    pub(super) task: Upkeep,
+    pub(super) result: UpkeepResult,
+    /// The result in the form in which the node gets it.
+    pub(super) input: NodeInput,
+}
+
+/// The sender of a gossip request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub(super) node: u64,
+    pub(super) process: u64,
+    /// ID of the call in that process.
+    pub(super) call: CallId,
+}
+
 /// What the connection of a message tells: the IDs of both nodes, and the lineage of the sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
@@ -126,7 +147,7 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Creates an attempt of an ordinary client, over the network.
-    pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64) -> Attempt {
+    pub(super) fn new(client: u64, request: u64, number: u64, node: u64) -> Attempt {
         Attempt { client, request, number, node, sender: Caller::Client.into(), is_local: false }
     }
 

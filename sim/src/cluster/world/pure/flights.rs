@@ -5,7 +5,7 @@ use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::world::flights::Flights;
 
-/// Key of the random stream for the pauses between two replays.
+/// Key of the random stream for the delays between two replays.
 const PAUSES: u64 = 99;
 
 impl<A: Application> World<A> {

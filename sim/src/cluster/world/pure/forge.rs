@@ -11,8 +11,8 @@ use rivven_cluster::raft::{
 };
 use rivven_cluster::rng::Stream;
 
-use super::World;
 use super::event::Event;
+use super::{World, fault_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::node_id;
@@ -31,6 +31,15 @@ struct Victim {
     indexes: Indexes,
     /// A node other than the sender and the victim.
     third: NodeId,
+}
+
+/// Numbers of messages that a node has not handled.
+#[derive(Default, Eq, PartialEq)]
+struct DropCounts {
+    /// Rejected as invalid.
+    refused: u64,
+    /// Dropped because the disk does not respond.
+    stalled: u64,
 }
 
 /// Which Raft messages a node passes to its guard. It drops the others without counting them.
@@ -62,7 +71,7 @@ impl<A: Application> World<A> {
         if self.now >= window.ends * MILLISECOND {
             return;
         }
-        let mut choices = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
+        let mut choices = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         let victim = choices.between(1, self.scenario.shape.nodes + 1);
         let pause = choices.between(2, 20);
         let is_deaf = self.host(victim).node().is_some_and(|node| node.lacks_state());
@@ -74,12 +83,14 @@ impl<A: Application> World<A> {
             let raft_before = self.raft_state(victim);
             let told = self.lie(forger, victim, &mut choices);
             let after = self.refused_and_stalled(victim);
-            if after.0 > before.0 {
+            if after.refused > before.refused {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
                 self.checkers.count(Rule::Lies);
             } else if let Some(lie) = told {
-                if after != before || (intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before) {
+                let is_dropped_silently =
+                    intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before;
+                if after != before || is_dropped_silently {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
                     self.checkers.broken(
@@ -89,7 +100,7 @@ impl<A: Application> World<A> {
                 }
             }
         }
-        *self.choices.stream(Draw::Fault, window.id * 10_000) = choices;
+        *self.choices.stream(Draw::Fault, fault_key(window.id)) = choices;
         self.queue.push(self.now + pause * MILLISECOND, Event::Forge { place });
     }
 
@@ -115,11 +126,10 @@ impl<A: Application> World<A> {
         Some((process.standing()?.term, log.commit, log.last))
     }
 
-    /// Returns how many messages a node has rejected as invalid, and how many it has dropped because its disk does
-    /// not answer.
-    fn refused_and_stalled(&mut self, node: u64) -> (u64, u64) {
-        let stats = self.host(node).node().map(|node| node.status().stats);
-        stats.map_or((0, 0), |stats| (stats.refused.values().sum(), stats.stalled))
+    fn refused_and_stalled(&mut self, node: u64) -> DropCounts {
+        let Some(node) = self.host(node).node() else { return DropCounts::default() };
+        let stats = node.status().stats;
+        DropCounts { refused: stats.refused.values().sum(), stalled: stats.stalled }
     }
 
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
@@ -130,7 +140,9 @@ impl<A: Application> World<A> {
         let standing = process.standing()?;
         let indexes = process.indexes()?;
         let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
-        let [from, id, third] = [forger, victim, third].map(|host| node_id(self.roster.id(host)));
+        let from = node_id(self.roster.id(forger));
+        let id = node_id(self.roster.id(victim));
+        let third = node_id(self.roster.id(third));
         let (from, message) = invent(from, &Victim { id, standing, indexes, third }, choices);
         let told = message.clone();
         self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });

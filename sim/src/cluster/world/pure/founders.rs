@@ -1,4 +1,4 @@
-//! The founding record, and a founder that loses its disk.
+//! The founding record, and an initial member that loses its disk.
 
 use rivven_cluster::node::{Durable, Input, Output, Storage as _};
 
@@ -22,7 +22,12 @@ impl<A: Application> World<A> {
         }
         let batch = Durable::founding_record(node_id(1));
         let disk = &mut self.host(1).disk;
-        let written = disk.open(&owner(1)).and_then(|_| disk.write(&batch)).and_then(|()| disk.finish());
+        let mut write_record = || {
+            disk.open(&owner(1))?;
+            disk.write(&batch)?;
+            disk.finish()
+        };
+        let written = write_record();
         self.end_process(1, Cut::Killed);
         if let Err(error) = written {
             self.checkers.broken(Rule::Invariant, format!("the founding record cannot be written: {error}"));
@@ -32,7 +37,7 @@ impl<A: Application> World<A> {
         self.checkers.input(1, &Input::Written(id));
     }
 
-    /// Empties the data folder of each founder that keeps the cluster from forming.
+    /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn help_to_form(&mut self) {
         for node in self.checkers.stuck_founders(&self.scenario.shape, self.now / MILLISECOND) {
             self.end_process(node, Cut::Killed);
@@ -42,7 +47,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Takes the disk of the founder: at once if it had a founding record, and otherwise when all members can warn it.
+    /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise when all members can warn it.
     pub(super) fn wipe_founder(&mut self, place: usize, node: u64, window: &Window) {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);

@@ -1,4 +1,4 @@
-//! The gossip network of the pure world: datagrams that are lost one by one, and questions over streams.
+//! The gossip network of the pure world: datagrams that are lost one by one, and requests over streams.
 //!
 //! It has the same faults as the network for messages, but its own random draws. So the fate of a node's messages
 //! does not depend on whether it gossips.
@@ -10,7 +10,7 @@ use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
 
 use super::World;
 use super::addresses::{LOOPBACK, WILDCARD, address, node_of};
-use super::event::Event;
+use super::event::{Event, Requester};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
@@ -23,8 +23,10 @@ use crate::reachable;
 
 /// Interval at which a node reads its wall clock, in nanoseconds.
 const WALL_INTERVAL: u64 = 10_000 * MILLISECOND;
-/// Timeout of a question, in nanoseconds.
+/// Timeout of a request, in nanoseconds.
 const PATIENCE: u64 = 5000 * MILLISECOND;
+/// Time that a name lookup or a refused connection takes, in microseconds.
+const LOCAL_DELAY_MICROS: u64 = 1000;
 
 impl<A: Application> World<A> {
     /// Passes the wall clock to a node, now and every [`WALL_INTERVAL`].
@@ -65,14 +67,12 @@ impl<A: Application> World<A> {
             swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
             swim::Output::Ask { call, to, question } => self.ask(node, call, to, question),
             swim::Output::Answer { call, answer } => {
-                let process = self.host(node).process.as_mut();
-                let Some((asker, process, call)) = process.and_then(|process| process.asked.remove(&call))
-                else {
-                    return;
-                };
-                let Some(delay) = self.gossip_fate(node, asker, 0).first().copied() else { return };
-                let input = swim::Input::Answered { call, from: node_id(self.identity(node)), answer };
-                self.tell_later(delay, asker, process, input);
+                let Some(process) = &mut self.host(node).process else { return };
+                let Some(asker) = process.asked.remove(&call) else { return };
+                let Some(delay) = self.gossip_fate(node, asker.node, 0).first().copied() else { return };
+                let input =
+                    swim::Input::Answered { call: asker.call, from: node_id(self.identity(node)), answer };
+                self.tell_later(delay, asker.node, asker.process, input);
             }
             swim::Output::Resolve(name) => self.resolve(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
         let Some(to) = node_of(to.address) else { return };
         let Some(delay) = self.gossip_fate(node, to, 0).first().copied() else { return };
         let at = self.now + delay * MICROSECOND;
-        self.queue.push(at, Event::Asked { node: to, asker: (node, process, call), question });
+        self.queue.push(at, Event::Asked { node: to, asker: Requester { node, process, call }, question });
     }
 
     fn resolve(&mut self, node: u64, name: PeerName) {
@@ -109,7 +109,7 @@ impl<A: Application> World<A> {
             let named = Address::of(&name).node;
             vec![if is_debian && named == node { LOOPBACK } else { address(named) }]
         };
-        self.tell_later(1000, node, process, swim::Input::Resolved { name, addresses });
+        self.tell_later(LOCAL_DELAY_MICROS, node, process, swim::Input::Resolved { name, addresses });
     }
 
     fn tell_later(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
@@ -141,13 +141,13 @@ impl<A: Application> World<A> {
         self.deliver(to, Input::Gossip(input));
     }
 
-    pub(super) fn question_arrives(&mut self, node: u64, asker: (u64, u64, CallId), question: Question) {
+    pub(super) fn question_arrives(&mut self, node: u64, asker: Requester, question: Question) {
         let Some(process) = &mut self.host(node).process else {
-            let (asker, process, call) = asker;
-            return self.tell_later(1000, asker, process, swim::Input::Unanswered { call });
+            let input = swim::Input::Unanswered { call: asker.call };
+            return self.tell_later(LOCAL_DELAY_MICROS, asker.node, asker.process, input);
         };
         let call = process.owe(asker);
-        let input = swim::Input::Asked { call, from: node_id(self.identity(asker.0)), question };
+        let input = swim::Input::Asked { call, from: node_id(self.identity(asker.node)), question };
         self.deliver(node, Input::Gossip(input));
     }
 }

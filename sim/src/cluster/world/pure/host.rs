@@ -58,19 +58,26 @@ pub(super) struct Host<M> {
     pub(super) faults_at_write: DiskFaults,
     /// Whether a write of this process has failed.
     pub(super) has_failed: bool,
-    /// Longest extra time of a slow sync in milliseconds, and the index of the fault that causes it.
-    pub(super) slow: Option<(u64, usize)>,
+    pub(super) slow: Option<SlowSync>,
     /// Index of the fault that makes the clock drift.
     pub(super) drifting: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) images: SortedMap<usize, Image>,
-    /// The segment in which the log was last compacted, and the most that it has used between two compactions.
+    /// The segment in which the log was last compacted.
     pub(super) compacted_in: u64,
+    /// Highest number of segments that the log has used between two compactions.
     pub(super) segments_per_snapshot: u64,
     /// An old copy of the database.
     pub(super) old_database: DatabaseImage,
     /// Time on its clock at which the last write began.
     pub(super) wrote_at: Instant,
+}
+
+/// A fault that slows down the syncs of a disk.
+#[derive(Clone, Copy)]
+pub(super) struct SlowSync {
+    pub(super) extra_millis_max: u64,
+    pub(super) fault_index: usize,
 }
 
 impl<M: StateMachine> Host<M> {

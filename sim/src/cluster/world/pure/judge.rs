@@ -46,10 +46,10 @@ impl<A: Application> World<A> {
             if let Some(what) = machine.state_machine().end_step() {
                 self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
             }
-            if let Some(place) = machine.state_machine().blocked_in() {
+            if let Some(location) = machine.state_machine().blocked_in() {
                 self.checkers.broken(
                     Rule::Resources,
-                    format!("node {id} calls its state machine on its own task, at {place}"),
+                    format!("node {id} calls its state machine on its own task, at {location}"),
                 );
             }
             self.checkers.ends_step(id, machine, host.clock.local(self.now));
@@ -68,7 +68,8 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[place(node)];
         let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
         let is_new_second = self.now / SECOND != host.judged_at / SECOND;
-        let is_due = self.now / interval != core::mem::replace(&mut host.judged_at, self.now) / interval;
+        let is_due = self.now / interval != host.judged_at / interval;
+        host.judged_at = self.now;
         let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
         if looks_at_all {
             host.looked_at = self.now;
@@ -80,7 +81,9 @@ impl<A: Application> World<A> {
         if let Some(machine) = process.node() {
             self.checkers.restored(id, machine);
         }
-        if let (Some(machine), false) = (process.node(), executed.is_empty()) {
+        if !executed.is_empty()
+            && let Some(machine) = process.node()
+        {
             self.checkers.holds(&self.app, id, machine.state_machine().machine());
         }
         self.trace.draw(|picture| {
@@ -97,7 +100,9 @@ impl<A: Application> World<A> {
         }
         self.checkers.sessions_ended(id, &process.take_ended());
         self.checkers.settled(id, outputs, process.standing(), process.indexes());
-        if let Some(standing) = process.standing().filter(|_| process.has_committed_in_its_term()) {
+        if let Some(standing) = process.standing()
+            && process.has_committed_in_its_term()
+        {
             self.checkers.shows_token(id, standing.term);
         }
         let Some(machine) = process.node() else {

@@ -18,6 +18,7 @@ use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::listing::has_forgotten;
 use crate::cluster::world::names::Address;
+use crate::cluster::world::roster::process_key;
 use crate::cluster::world::stored::InterruptedWrite;
 use crate::kit::faults::FaultKind;
 use crate::kit::runtime::MILLISECOND;
@@ -62,14 +63,15 @@ impl<A: Application> World<A> {
         self.checkers.understands(self.roster.id(node), features);
         let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
         let config = self.roster.config(installed, features, self.names, gossips_at);
-        let seed = self.seed.child("node", node * 10_000 + number);
+        let seed = self.seed.child("node", process_key(node, number));
         self.check_as_survivor(node, release, &durable);
         let machine = match self.new_machine(node, release) {
             Ok(machine) => machine,
             Err(error) => return self.cannot_open_database(node, &error),
         };
-        let found = Contents::of(&machine).filter(|_| !self.host(node).disk.database.may_be_foreign);
+        let contents = Contents::of(&machine);
         let host = self.host(node);
+        let may_be_foreign = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.features = features;
         let knows_rules =
@@ -93,8 +95,8 @@ impl<A: Application> World<A> {
                 self.host(node).process = Some(process);
                 self.host(node).disk.database.settle();
                 self.note_changes(node);
-                if let Some(found) = &found {
-                    self.checkers.found_database(&self.app, self.roster.id(node), found);
+                if !may_be_foreign && let Some(contents) = &contents {
+                    self.checkers.found_database(&self.app, self.roster.id(node), contents);
                 }
                 self.update_machines();
                 self.may_run(node);
@@ -141,8 +143,13 @@ impl<A: Application> World<A> {
         let disk_faults = disk.disk_faults();
         let opened = disk.open(&owner);
         self.note_misdirection(node, disk_faults);
-        let durable =
-            opened.map_err(|error| self.disk_refuses(node, disk_faults, &error.to_string())).ok()?;
+        let durable = match opened {
+            Ok(durable) => durable,
+            Err(error) => {
+                self.disk_refuses(node, disk_faults, &error.to_string());
+                return None;
+            }
+        };
         if durable.logs.iter().next().is_none() && self.host(node).wall_ahead != 0 {
             // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
             self.host(node).wall_ahead = 0;
@@ -166,7 +173,9 @@ impl<A: Application> World<A> {
         let now = self.now;
         let number = self.host(node).started;
         self.marks.started(node);
-        self.restarts += u64::from(number > 1);
+        if number > 1 {
+            self.restarts += 1;
+        }
         self.trace.record(now, &Record::Start { node, process: number, refused: None });
         self.connect(node, peers);
         if self.is_released(node) {
@@ -234,7 +243,7 @@ impl<A: Application> World<A> {
         self.count_effect(node, FaultKind::WrongProgram);
     }
 
-    /// Schedules the start of a node after a pause from a range of milliseconds.
+    /// Schedules the start of a node after a random delay from a range of milliseconds.
     pub(super) fn start_within(&mut self, node: u64, least: u64, most: u64) {
         let delay = self.pause(node, least, most);
         self.queue.push(self.now + delay, Event::Start { node });
@@ -262,7 +271,7 @@ impl<A: Application> World<A> {
 
     /// Ends the process of a node. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
-        let key = node * 10_000 + self.host(node).started;
+        let key = process_key(node, self.host(node).started);
         let mut random = self.choices.stream(Draw::PowerLoss, key).clone();
         let host = self.host(node);
         host.pending_crash = None;
@@ -322,8 +331,8 @@ impl<A: Application> World<A> {
             self.stage.has_stopped(node);
         }
         for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
-            let delay =
-                self.pause(link_key(peer, node), 5, if ended.leaves_by.is_some() { 20 } else { 2000 });
+            let millis_max = if ended.leaves_by.is_some() { 20 } else { 2000 };
+            let delay = self.pause(link_key(peer, node), 5, millis_max);
             let Some(other) = &self.hosts[super::place(peer)].process else { continue };
             for address in other.links.keys().filter(|address| address.node == node) {
                 self.queue.push(

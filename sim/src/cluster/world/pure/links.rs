@@ -42,7 +42,7 @@ pub(super) enum LinkMessage {
     Reply(Attempt, Reply),
 }
 
-/// The identity of a piece of payload.
+/// The identity of a chunk of payload.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum PayloadId {
     Entry(u64, u64),
@@ -74,7 +74,7 @@ impl LinkMessage {
         }
     }
 
-    /// Returns the pieces of its payload, with their lengths.
+    /// Returns the chunks of its payload, with their lengths.
     fn pieces(&self) -> Vec<(PayloadId, usize)> {
         match self {
             LinkMessage::Message(
@@ -128,7 +128,7 @@ impl LinkMessage {
     }
 }
 
-/// What happens to a parcel that is handed to a link.
+/// What happens to a message that is handed to a link.
 pub(super) enum Sent {
     /// Its last byte leaves at this time.
     Leaves(u64, LinkMessage),
@@ -143,19 +143,27 @@ pub(super) enum Sent {
 pub(super) struct Link {
     /// Time at which the last byte that is on its way leaves.
     busy_until: u64,
-    /// The parcels that wait, each with the time that its remaining bytes take.
-    lanes: SortedMap<Lane, VecDeque<(u64, LinkMessage)>>,
+    /// The messages that wait.
+    lanes: SortedMap<Lane, VecDeque<Queued>>,
     /// Whether [`Link::take`] will be called.
     is_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
-    /// Number of copies of each piece that waits.
+    /// Number of copies of each chunk that waits.
     copies: SortedMap<PayloadId, u64>,
-    /// Bytes of these pieces, with all copies and with one.
+    /// Bytes of these chunks, with all copies and with one.
     waiting: u64,
     distinct: u64,
     /// A batch that waits for a follower too many times.
     repeated: Option<(PartitionId, Offset)>,
+}
+
+/// A message that waits for a link.
+#[derive(Debug)]
+struct Queued {
+    /// Time that its remaining bytes take.
+    remaining: u64,
+    message: LinkMessage,
 }
 
 /// Returns the time that bytes take at a bandwidth in kbit/s.
@@ -179,17 +187,25 @@ impl Link {
         for (piece, length) in carried.pieces() {
             let copies = self.copies.entry(piece).or_default();
             *copies += 1;
-            if let (PayloadId::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
+            if *copies > REPETITIONS_MAX
+                && let PayloadId::Batch(partition, first) = piece
+            {
                 self.repeated = Some((partition, first));
             }
             self.waiting += to_u64(length);
-            self.distinct += if *copies == 1 { to_u64(length) } else { 0 };
+            if *copies == 1 {
+                self.distinct += to_u64(length);
+            }
         }
-        lane.push_back((takes, carried));
-        Sent::Waits((!core::mem::replace(&mut self.is_scheduled, true)).then_some(self.busy_until))
+        lane.push_back(Queued { remaining: takes, message: carried });
+        if self.is_scheduled {
+            return Sent::Waits(None);
+        }
+        self.is_scheduled = true;
+        Sent::Waits(Some(self.busy_until))
     }
 
-    /// Returns the lane in which a parcel waits.
+    /// Returns the lane in which a message waits.
     ///
     /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
     /// of reads can delay an acknowledgment, but cannot block it.
@@ -197,28 +213,29 @@ impl Link {
         if let LinkMessage::Reply(_, reply) = carried
             && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
             && let Some(records) = self.lanes.get(&Lane::Records)
-            && records.iter().map(|(takes, _)| *takes).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
+            && records.iter().map(|queued| queued.remaining).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
         {
             return Lane::Log;
         }
         carried.lane()
     }
 
-    /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
+    /// Fills the next window. Returns the messages that end in it, with their times, and when to call it again.
     pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, LinkMessage)>, Option<u64>) {
         let mut done = Vec::new();
         let mut at = now;
         let end = now + WINDOW;
         self.prefers_snapshot = !self.prefers_snapshot;
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
+        // In every other window, the records go last.
         lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
         for (_, lane) in lanes {
-            while let Some((takes, carried)) = lane.pop_front_if(|(takes, _)| at + *takes <= end) {
-                at += takes;
-                done.push((at, carried));
+            while let Some(queued) = lane.pop_front_if(|queued| at + queued.remaining <= end) {
+                at += queued.remaining;
+                done.push((at, queued.message));
             }
-            if let Some((takes, _)) = lane.front_mut() {
-                *takes -= end - at;
+            if let Some(queued) = lane.front_mut() {
+                queued.remaining -= end - at;
                 at = end;
                 break;
             }
@@ -237,25 +254,25 @@ impl Link {
         (done, self.is_scheduled.then_some(at))
     }
 
-    /// Removes the parcels of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
+    /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
     ///
     /// The caller must [`clear`](Self::clear) the link afterwards.
     pub(super) fn flush(&mut self, deadline: u64) -> Vec<(u64, LinkMessage)> {
         let Some(lane) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
         let mut done = Vec::new();
         let mut at = self.busy_until;
-        while let Some((takes, carried)) = lane.pop_front_if(|(takes, _)| at + *takes <= deadline) {
-            at += takes;
-            done.push((at, carried));
+        while let Some(queued) = lane.pop_front_if(|queued| at + queued.remaining <= deadline) {
+            at += queued.remaining;
+            done.push((at, queued.message));
         }
         done
     }
 
-    /// Removes and returns all parcels that wait.
+    /// Removes and returns all messages that wait.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes =
             core::mem::replace(self, Link { is_scheduled: self.is_scheduled, ..Link::default() }).lanes;
-        lanes.into_values().flatten().map(|(_, carried)| carried).collect()
+        lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
@@ -268,7 +285,10 @@ impl Link {
             ));
         }
         let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
-        let (piece, _) = is_wasteful.then(|| self.copies.iter().max_by_key(|(_, copies)| **copies))??;
+        if !is_wasteful {
+            return None;
+        }
+        let (piece, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
         let (what, when) = match piece {
             PayloadId::Entry(..) => ("log entries", when),
             PayloadId::SnapshotPart(..) => ("snapshot parts", ""),
@@ -320,7 +340,7 @@ mod tests {
 
     #[test]
     fn acknowledgment_overtakes_a_long_backlog_of_reads() {
-        let reply = |answer| LinkMessage::Reply(Attempt::new(1, (1, 1), 1), Reply::Told(Ok(answer)));
+        let reply = |answer| LinkMessage::Reply(Attempt::new(1, 1, 1, 1), Reply::Told(Ok(answer)));
         let overtakes = |bytes: usize| {
             let batch = Batch {
                 first: Offset::new(0),

@@ -28,7 +28,7 @@ impl<A: Application> World<A> {
             let durable = self.host(node).disk.read_all(&owner(node));
             if has_lineage
                 && self.release.is_none()
-                && durable.is_ok_and(|it| has_lineage_in(&it, it.hard_state.commit))
+                && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))
             {
                 self.checkers.ignore(node);
                 self.roster.bring_back(node);
@@ -53,7 +53,8 @@ impl<A: Application> World<A> {
             return true;
         };
         if self.now / MILLISECOND > self.scenario.shape.work_until + STOPS_WITHIN {
-            let role = self.hosts[place(node)].process.as_ref().and_then(Process::standing).map(|it| it.role);
+            let role =
+                self.hosts[place(node)].process.as_ref().and_then(Process::standing).map(|state| state.role);
             let what =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
             self.checkers.broken(Rule::OneCluster, what);

@@ -23,6 +23,13 @@ const SLICE: u64 = 10 * MILLISECOND;
 /// One in this many calls that apply no command is slow, during the fault.
 const SLOW_IN: u64 = 10;
 
+/// How a misconfigured initial member differs from the others.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Mismatch {
+    Program,
+    State,
+}
+
 impl<A: Application> World<A> {
     /// Iterates over the faults that are in effect.
     fn present_faults(&self) -> impl Iterator<Item = &Window> {
@@ -30,27 +37,27 @@ impl<A: Application> World<A> {
         self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now))
     }
 
-    /// Returns whether a founder starts with another program or another state, if it starts with either.
-    fn wrong_founder(&self, node: u64) -> Option<bool> {
-        self.present_faults().filter(|_| self.app.coordinates() && self.release.is_none()).find_map(
-            |window| {
-                let Fault::WrongFounder { node: wrong, has_other_program } = window.fault else {
-                    return None;
-                };
-                (wrong == node).then_some(has_other_program)
-            },
-        )
+    /// Returns what is wrong with an initial member, if a fault has misconfigured it.
+    fn wrong_founder(&self, node: u64) -> Option<Mismatch> {
+        if !self.app.coordinates() || self.release.is_some() {
+            return None;
+        }
+        self.present_faults().find_map(|window| {
+            let Fault::WrongFounder { node: target, has_other_program } = window.fault else { return None };
+            let mismatch = if has_other_program { Mismatch::Program } else { Mismatch::State };
+            (target == node).then_some(mismatch)
+        })
     }
 
     /// Creates the state machine with which a node starts.
     pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Result<Recorded<A::Machine>, String> {
-        let wrong = self.wrong_founder(node);
-        let is_impostor = self.host(node).is_impostor || wrong == Some(true);
-        let machine = if let Some(impostor) = is_impostor.then(|| self.app.impostor()).flatten() {
+        let mismatch = self.wrong_founder(node);
+        let is_impostor = self.host(node).is_impostor || mismatch == Some(Mismatch::Program);
+        let machine = if is_impostor && let Some(impostor) = self.app.impostor() {
             Recorded::new(impostor, false)
         } else {
             let mut machine = self.hosts[super::place(node)].disk.database.open(&self.app, release)?;
-            if wrong.is_some() {
+            if mismatch.is_some() {
                 let import = Command::Put { key: "imported".into(), value: "before the start".into() };
                 machine.apply_in(&Context::default(), &import.encode());
             }
@@ -75,7 +82,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Restarts a wrong founder once, so that its boot number is higher than that of its successor.
+    /// Restarts a misconfigured initial member once, so that its boot number is higher than that of its successor.
     pub(super) fn restart_wrong_founder(&mut self, node: u64) {
         if self.wrong_founder(node).is_some() {
             self.end_process(node, Cut::Killed);
@@ -83,7 +90,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Starts a founder with the right program and state on an empty disk. No cluster may have formed with it.
+    /// Starts an initial member with the right program and state on an empty disk. No cluster may have formed with it.
     pub(super) fn correct_founder(&mut self, node: u64, window: &Window) {
         if !self.app.coordinates() || self.release.is_some() {
             return;
@@ -125,8 +132,9 @@ impl<A: Application> World<A> {
         if let Some((id, command, query, ends)) = slow {
             self.effects.count(id, FaultKind::SlowMachine);
             count = backlog.clamp(1, (SLICE / command.max(1)).max(1));
-            let other = if stream.chance(1, SLOW_IN) { stream.below(query) } else { 0 };
-            takes += if backlog > 0 { count * command } else { other }.min(ends * MILLISECOND - self.now);
+            let query_time = if stream.chance(1, SLOW_IN) { stream.below(query) } else { 0 };
+            let extra = if backlog > 0 { count * command } else { query_time };
+            takes += extra.min(ends * MILLISECOND - self.now);
         }
         self.queue.push(self.now + takes, Event::Executed { node, process: process.number, count });
     }
@@ -143,7 +151,8 @@ impl<A: Application> World<A> {
         if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.run_job(count)) {
             let host = self.host(node);
             if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
-                && let Some(stored) = machine.stored().filter(|_| machine.has_restored())
+                && let Some(stored) = machine.stored()
+                && machine.has_restored()
             {
                 host.disk.database.has_restored(stored);
             }

@@ -70,7 +70,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use self::aim::Aim;
 use self::client_state::Client;
-use self::event::Event;
+use self::event::{CompletedUpkeep, Event};
 use self::host::Host;
 use self::links::Link;
 use super::names::Names;
@@ -90,9 +90,12 @@ use crate::cluster::world::database::is_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::arrivals::Arrivals;
-use crate::kit::runtime::choice::Choices;
+use crate::kit::runtime::choice::{Choices, Draw};
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::trace::Trace;
+
+/// Time at which the leader gets the first commands of the backlog, in nanoseconds.
+const FLOOD_START: u64 = 6000 * MILLISECOND;
 
 /// Runs a scenario with an application, to its end or to the first violation.
 ///
@@ -112,12 +115,17 @@ fn place(number: u64) -> usize {
     to_usize(number - 1)
 }
 
-/// Returns the key of the random stream for the pauses of a client. The key of a node is its number.
+/// Returns the key of the random stream of a fault that is not tied to a path.
+fn fault_key(id: u64) -> u64 {
+    id * 10_000
+}
+
+/// Returns the key of the random stream for the delays of a client. The key of a node is its number.
 fn client_key(client: u64) -> u64 {
     10_000 + client
 }
 
-/// Returns the key of the random stream for the pauses of the link from one node to another.
+/// Returns the key of the random stream for the delays of the link from one node to another.
 fn link_key(node: u64, peer: u64) -> u64 {
     if node.max(peer) < 10 { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
 }
@@ -150,9 +158,9 @@ pub struct World<A: Application> {
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
     links: SortedMap<(u64, u64), Link>,
-    /// Place in the plan of the ailment that is in effect.
+    /// Index in the plan of the gray failure that is in effect.
     ailment: Option<usize>,
-    /// The aimed faults that wait for their steps.
+    /// The targeted faults that wait for their steps.
     aims: Vec<Aim>,
     /// Time of the last election.
     elected_at: u64,
@@ -344,7 +352,7 @@ impl<A: Application> World<A> {
         }
         self.start_programs();
         if self.scenario.shape.backlog > 0 {
-            self.queue.push(6000 * MILLISECOND, Event::Flood);
+            self.queue.push(FLOOD_START, Event::Flood);
         }
         if self.scenario.shape.records_flights && self.release.is_none() {
             self.queue.push(0, Event::Flights);
@@ -382,7 +390,7 @@ impl<A: Application> World<A> {
                 self.deliver(node, result);
             }
             Event::UpkeepDone { node, done, .. } => {
-                let (task, result, input) = *done;
+                let CompletedUpkeep { task, result, input } = *done;
                 self.end_upkeep(node, &task, &result);
                 self.deliver(node, input);
             }
@@ -414,10 +422,10 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Draws a pause between `least` and `most` milliseconds, and returns it in nanoseconds. `key` selects the random
+    /// Draws a delay between `least` and `most` milliseconds, and returns it in nanoseconds. `key` selects the random
     /// stream of the node, link or client that waits.
     fn pause(&mut self, key: u64, least: u64, most: u64) -> u64 {
-        let stream = self.choices.stream(crate::kit::runtime::choice::Draw::Pause, key);
+        let stream = self.choices.stream(Draw::Pause, key);
         stream.between(least * MILLISECOND, most * MILLISECOND)
     }
 }

@@ -3,7 +3,7 @@
 use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
-use super::event::{Envelope, Event};
+use super::event::{CLIENT_HOST, Envelope, Event};
 use super::links::{LinkMessage, Sent};
 use super::{World, link_key};
 use crate::cluster::app::Application;
@@ -26,31 +26,29 @@ impl<A: Application> World<A> {
         let sender = self.identity(from);
         let stamp = self.host(from).node().and_then(|node| node.lineage());
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
-        let is_sent = route.is_some_and(|(host, id)| {
-            let receiver = self.receiver(host, id, &message);
-            receiver.is_none_or(|host| {
-                self.transmit(
-                    (from, host),
-                    LinkMessage::Message(Envelope { sender, receiver: id, stamp }, message),
-                )
-            })
-        });
+        let mut is_sent = route.is_some();
+        if let Some((host, id)) = route
+            && let Some(host) = self.receiver(host, id, &message)
+        {
+            let envelope = Envelope { sender, receiver: id, stamp };
+            is_sent = self.transmit((from, host), LinkMessage::Message(envelope, message));
+        }
         match to {
             Peer::Node(id) if is_reported && !is_sent => Some(id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
 
-    /// Hands a parcel to the link between two hosts. Returns `false` if its queue is full.
+    /// Hands a message to the link between two hosts. Returns `false` if its queue is full.
     pub(super) fn transmit(&mut self, path: (u64, u64), parcel: LinkMessage) -> bool {
         let kbits = self.scenario.shape.link_kbits;
         if kbits == 0 {
             self.leave(path, self.now, parcel);
             return true;
         }
+        let (from, to) = path;
         // An earlier release has the flow control of its time, which this tree cannot change.
-        let is_released =
-            path.0 != 0 && self.host(path.0).process.as_ref().is_some_and(|process| process.node().is_none());
+        let is_released = from != CLIENT_HOST && self.is_released(from);
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits, parcel) {
             Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
@@ -65,8 +63,9 @@ impl<A: Application> World<A> {
                 if !is_released
                     && let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles))
                 {
-                    let to = if path.1 == 0 { "the clients".to_owned() } else { format!("host {}", path.1) };
-                    self.checkers.broken(Rule::Efficiency, format!("from host {} to {to}, {what}", path.0));
+                    let receiver =
+                        if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
+                    self.checkers.broken(Rule::Efficiency, format!("from host {from} to {receiver}, {what}"));
                 }
             }
             Sent::Dropped(parcel) => {
@@ -77,7 +76,7 @@ impl<A: Application> World<A> {
         true
     }
 
-    /// Sends the next parcels that wait for a link.
+    /// Sends the next messages that wait for a link.
     pub(super) fn link_is_free(&mut self, path: (u64, u64)) {
         let (done, next) = self.links.entry(path).or_default().take(self.now);
         for (at, parcel) in done {
@@ -94,7 +93,7 @@ impl<A: Application> World<A> {
     /// request finds no process. Queued records are still lost, so producers and consumers have to retry.
     pub(super) fn say_goodbye(&mut self, node: u64) {
         let deadline = self.now + GOODBYE_TIMEOUT;
-        for path in [(node, 0), (0, node)] {
+        for path in [(node, CLIENT_HOST), (CLIENT_HOST, node)] {
             let Some(link) = self.links.get_mut(&path) else { continue };
             for (at, parcel) in link.flush(deadline) {
                 self.leave(path, at, parcel);
@@ -102,7 +101,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Drops the parcels that wait for the links of a host whose process has ended.
+    /// Drops the messages that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
         let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
         let parcels: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
@@ -117,7 +116,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Decides the fate of a parcel whose last byte leaves at a time.
+    /// Decides the fate of a message whose last byte leaves at a time.
     fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: LinkMessage) {
         let LinkMessage::Message(envelope, message) = parcel else {
             return self.carry((from, to), at, parcel);
@@ -190,8 +189,9 @@ impl<A: Application> World<A> {
         // The QUIC server announces the lineage that the stream of a message has named.
         if let Some(process) = &mut self.host(to).process
             && process.node().is_some()
-            && core::mem::replace(&mut process.stamp, stamp) != stamp
+            && process.stamp != stamp
         {
+            process.stamp = stamp;
             self.feed(to, Input::peer_lineage(node_id(receiver), stamp));
         }
         self.deliver(to, input);
@@ -207,8 +207,9 @@ impl<A: Application> World<A> {
         let now = self.now;
         let peer = found.unwrap_or(address.node);
         let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
-        let both_ways = self.cross((node, peer), now, || 0).and_then(|_| self.cross((peer, node), now, || 0));
-        if !listens || both_ways.is_none() || !self.names.lead_to(address) {
+        let works_both_ways =
+            self.cross((node, peer), now, || 0).is_some() && self.cross((peer, node), now, || 0).is_some();
+        if !listens || !works_both_ways || !self.names.lead_to(address) {
             let delay = self.pause(link_key(node, peer), 100, 500);
             return self.queue.push(now + delay, Event::Dial { node, process, peer: address });
         }

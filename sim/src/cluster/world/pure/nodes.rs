@@ -19,6 +19,9 @@ use crate::kit::faults::FaultKind;
 use crate::kit::trace::Record;
 use crate::reachable;
 
+/// Number of the driver's duty to pass on the result of every task (`docs/develop/custom-driver.md`).
+const PASS_RESULTS_DUTY: u8 = 9;
+
 impl<A: Application> World<A> {
     pub(super) fn host(&mut self, node: u64) -> &mut Host<A::Machine> {
         &mut self.hosts[place(node)]
@@ -85,10 +88,9 @@ impl<A: Application> World<A> {
         let mut outputs = 0;
         loop {
             while let Some(duty) = self.host(node).process.as_mut().and_then(Process::poll) {
-                outputs += u64::from(matches!(
-                    duty,
-                    Duty::Output(_) | Duty::Task(_, Some(_)) | Duty::Job(_, Some(_))
-                ));
+                if matches!(duty, Duty::Output(_) | Duty::Task(_, Some(_)) | Duty::Job(_, Some(_))) {
+                    outputs += 1;
+                }
                 self.perform(node, duty, &mut undelivered);
             }
             let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
@@ -187,7 +189,8 @@ impl<A: Application> World<A> {
                 self.host(node).disk.has_repaired_snapshot(at);
             }
             // A hung disk of this world withholds a result without running, which the node rightly reports.
-            Output::Event(NodeEvent::DutyViolated { duty: 9, .. }) if self.has_overdue_write(node) => {}
+            Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
+                if self.has_overdue_write(node) => {}
             Output::Event(NodeEvent::DutyViolated { reason, .. }) => {
                 self.checkers
                     .broken(Rule::Invariant, format!("node {node} blames a correct driver: {reason}"));

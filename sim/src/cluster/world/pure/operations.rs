@@ -13,6 +13,7 @@ use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
+use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::{node_id, owner};
 use crate::kit::faults::{Fault, FaultKind, Window};
@@ -74,8 +75,8 @@ impl<A: Application> World<A> {
             Fault::Recovery { node } if self.asked.contains(&place) => {
                 self.end_process(*node, Cut::Killed);
                 let wall = wall_at(self.now);
-                let release = self.installed_release(*node);
-                if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
+                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
+                if !self.hosts[super::place(*node)].disk.has_state(binary, &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
@@ -88,7 +89,7 @@ impl<A: Application> World<A> {
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
                 let wall = wall_at(self.now);
-                let binary = (&self.app, self.installed_release(*node));
+                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 let held =
                     self.hosts[super::place(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
                 self.continue_alone(*node, window, held);
@@ -126,7 +127,7 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Restore { node } => {
                 self.end_process(*node, Cut::Killed);
-                let binary = (&self.app, self.installed_release(*node));
+                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 match self.hosts[super::place(*node)].disk.back_up_as(binary, &owner(*node)) {
                     Some(Ok(copy)) => _ = self.backups.insert(place, copy),
                     Some(Err(error)) => self.checkers.cannot_operate(*node, &error),
@@ -175,7 +176,7 @@ impl<A: Application> World<A> {
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
-        let binary = (&self.app, self.installed_release(node));
+        let binary = Binary { app: &self.app, release: self.installed_release(node) };
         let disk = &mut self.hosts[super::place(node)].disk;
         let read = held.and_then(|held| {
             Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
@@ -206,14 +207,14 @@ impl<A: Application> World<A> {
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
     pub(super) fn replace_disk(&mut self, node: u64, window: &Window) {
         self.end_process(node, Cut::Killed);
-        if window.fault.kind() != FaultKind::FounderDamaged {
-            self.host(node).disk.empty();
-            self.checkers.disk_emptied(node);
-        } else {
+        if window.fault.kind() == FaultKind::FounderDamaged {
             self.checkers.suspect(node);
             if let Err(error) = self.host(node).disk.set_aside() {
                 self.checkers.cannot_operate(node, &error.into());
             }
+        } else {
+            self.host(node).disk.empty();
+            self.checkers.disk_emptied(node);
         }
         self.effects.count(window.id, window.fault.kind());
         self.start_soon(node);
@@ -221,7 +222,10 @@ impl<A: Application> World<A> {
 
     /// Returns the host whose software a host runs: itself, unless it is a clone.
     pub(super) fn original(&self, host: u64) -> u64 {
-        self.cloned.filter(|_| host == self.roster.spare()).unwrap_or(host)
+        match self.cloned {
+            Some(original) if host == self.roster.spare() => original,
+            _ => host,
+        }
     }
 
     /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.

@@ -54,18 +54,17 @@ impl<A: Application> World<A> {
     pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
         let now = self.now;
         let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
-        let Some(process) =
-            self.hosts[super::place(node)].process.as_ref().filter(|process| process.leaves_by.is_some())
-        else {
-            return false;
-        };
-        if !process.has_stopped(now) {
+        let Some(process) = &self.hosts[super::place(node)].process else { return false };
+        if process.leaves_by.is_none() || !process.has_stopped(now) {
             return false;
         }
         let has_left = process.node().is_some_and(|machine| machine.has_left());
-        let led = process.standing().filter(|standing| is_graceful && standing.role == Role::Leader);
         // A transfer that has begun may take longer than the driver waits.
-        if led.is_some_and(|standing| has_left || !self.checkers.has_transferred(standing.term)) {
+        if is_graceful
+            && let Some(standing) = process.standing()
+            && standing.role == Role::Leader
+            && (has_left || !self.checkers.has_transferred(standing.term))
+        {
             self.checkers.broken(
                 Rule::Procedures,
                 format!("the node on host {node} has shut down without a successor"),

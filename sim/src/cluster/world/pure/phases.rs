@@ -13,7 +13,7 @@ use crate::cluster::world::phases::INTERVAL;
 use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
-    /// Ends the present quiet phase if its work is done. Looks again later if not.
+    /// Ends the present quiet phase if its work is done. Checks again later if not.
     pub(super) fn end_phase(&mut self) {
         self.watch_awaited_state();
         self.help_to_form();
@@ -67,12 +67,13 @@ impl<A: Application> World<A> {
             self.judge(node, 0);
         }
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
-        let is_idle = is_idle && self.programs.is_none() && present.is_subset(&self.running().collect());
-        let mut nodes = self.hosts.iter().filter_map(Host::node);
-        let fetching = nodes.clone().filter(|node| node.lacks_state());
-        self.checkers.fetched_bytes = fetching.filter_map(|node| node.health().state_bytes_fetched).sum();
+        let all_run = present.is_subset(&self.running().collect());
+        let mut fetching = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
+        self.checkers.fetched_bytes =
+            fetching.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
+        let is_work_done = is_idle && self.programs.is_none();
         let is_idle =
-            is_idle && !nodes.any(|node| node.lacks_state() && present.contains(&node.status().node.value()));
+            is_work_done && all_run && !fetching.any(|node| present.contains(&node.status().node.value()));
         let is_idle = self.have_lost_nodes_stopped() && is_idle;
         self.decay_at_rest();
         self.checkers.awaits_repair(self.unrepaired(&present));

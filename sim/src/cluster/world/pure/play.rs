@@ -1,8 +1,9 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 
-use super::World;
 use super::aim::Aim;
 use super::event::Event;
+use super::host::SlowSync;
+use super::{World, fault_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
@@ -59,7 +60,8 @@ impl<A: Application> World<A> {
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),
             Fault::Divergence { node } => {
-                let silent = self.app.silent_command(*node).filter(|_| self.scenario.shape.diverges_silently);
+                let silent =
+                    if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
                 if let Some(machine) = self.host(*node).node() {
                     machine.state_machine().diverge(silent);
                     self.checkers.expect_divergence();
@@ -99,13 +101,15 @@ impl<A: Application> World<A> {
                 self.host(*node).clock.drift(now, *ppm);
                 self.host(*node).drifting = Some(place);
             }
-            Fault::SlowSync { node, most } => self.host(*node).slow = Some((*most, place)),
+            Fault::SlowSync { node, most } => {
+                self.host(*node).slow = Some(SlowSync { extra_millis_max: *most, fault_index: place })
+            }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
-                let by = self.choices.choose(Draw::Fault, window.id * 10_000, 64) + 1;
+                let by = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
                 self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(by));
             }
             Fault::Ailment { node, what } => self.begin_ailment(place, *node, *what),
@@ -236,14 +240,14 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Often cuts the power again soon after a process has started on the remains of a failure: in half of the cases.
+    /// In half of the cases, schedules a power loss soon after a process has started on data that may be unsynced.
     pub(super) fn expose(&mut self, node: u64) {
         let is_exposed = core::mem::take(&mut self.host(node).is_exposed);
         let is_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
         if is_exposed && !is_over && stream.chance(1, 2) {
-            let most = 1 << stream.between(8, 18);
-            let at = self.now + stream.below(most) * MICROSECOND;
+            let micros_max = 1 << stream.between(8, 18);
+            let at = self.now + stream.below(micros_max) * MICROSECOND;
             let process = self.host(node).started;
             self.queue.push(at, Event::Outage { node, process });
         }
@@ -279,7 +283,7 @@ impl<A: Application> World<A> {
     fn rot(&mut self, node: u64, window: &Window) {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
-        let mut random = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
+        let mut random = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         if self.host(node).disk.rot(&mut random) > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
             self.checkers.damaged(node);

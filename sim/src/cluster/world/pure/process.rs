@@ -21,7 +21,7 @@ use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 
 use super::claims::Claims;
-use super::event::Attempt;
+use super::event::{Attempt, Requester};
 use super::interface::{Arrival, Driven, Duty};
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::ReplicaState;
@@ -32,8 +32,14 @@ use crate::cluster::world::names::Address;
 /// What a process runs.
 enum Program<M> {
     Present(Box<Driven<Recorded<M>>>),
-    /// A node of an earlier release, with its last turn.
-    Released(Box<(ReleasedNode, Turn)>),
+    Released(Box<ReleasedProgram>),
+}
+
+/// A node of an earlier release.
+struct ReleasedProgram {
+    node: ReleasedNode,
+    /// Its state after the last call, and the outputs that the world has not taken yet.
+    turn: Turn,
 }
 
 /// A running process.
@@ -59,8 +65,8 @@ pub(super) struct Process<M> {
     /// End of a graceful shutdown at the latest, in the world's time.
     pub(super) leaves_by: Option<u64>,
     last_request: RequestId,
-    /// Gossip questions without an answer: the node that asked, its process, and the number of the call there.
-    pub(super) asked: SortedMap<CallId, (u64, u64, CallId)>,
+    /// Gossip requests that the node has not responded to.
+    pub(super) asked: SortedMap<CallId, Requester>,
     last_call: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dials: BTreeSet<Address>,
@@ -104,7 +110,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Takes over a process that runs an earlier release.
     pub(super) fn released(number: u64, node: ReleasedNode, turn: Turn) -> Process<M> {
-        Process::new(number, Program::Released(Box::new((node, turn))))
+        Process::new(number, Program::Released(Box::new(ReleasedProgram { node, turn })))
     }
 
     fn new(number: u64, program: Program<M>) -> Process<M> {
@@ -163,7 +169,7 @@ impl<M: StateMachine> Process<M> {
             Program::Released(released) => {
                 // A batch that the world has not taken yet was never written.
                 let is_write = |output: &Output| matches!(output, Output::Write(_));
-                Some(released.0.stop(is_lost || released.1.outputs.iter().any(is_write)))
+                Some(released.node.stop(is_lost || released.turn.outputs.iter().any(is_write)))
             }
         }
     }
@@ -171,14 +177,14 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.program {
             Program::Present(driven) => driven.machine.deadline(),
-            Program::Released(released) => released.1.deadline,
+            Program::Released(released) => released.turn.deadline,
         }
     }
 
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
             Program::Present(driven) => driven.stop.as_ref()?.as_ref().err(),
-            Program::Released(released) => released.1.halted.as_ref(),
+            Program::Released(released) => released.turn.halted.as_ref(),
         }
     }
 
@@ -186,7 +192,7 @@ impl<M: StateMachine> Process<M> {
         match &self.program {
             Program::Present(driven) => driven.machine.standing(),
             Program::Released(released) => {
-                released.1.standing.map(|(role, term, leader)| SoftState { role, term, leader })
+                released.turn.standing.map(|(role, term, leader)| SoftState { role, term, leader })
             }
         }
     }
@@ -194,21 +200,21 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn indexes(&self) -> Option<Indexes> {
         match &self.program {
             Program::Present(driven) => driven.machine.indexes(),
-            Program::Released(released) => released.1.indexes,
+            Program::Released(released) => released.turn.indexes,
         }
     }
 
     pub(super) fn membership(&self) -> Option<&Membership> {
         match &self.program {
             Program::Present(driven) => driven.machine.membership(),
-            Program::Released(released) => released.1.membership.as_ref(),
+            Program::Released(released) => released.turn.membership.as_ref(),
         }
     }
 
     pub(super) fn has_committed_in_its_term(&self) -> bool {
         match &self.program {
             Program::Present(driven) => driven.machine.has_committed_in_its_term(),
-            Program::Released(released) => released.1.has_committed_in_its_term,
+            Program::Released(released) => released.turn.has_committed_in_its_term,
         }
     }
 
@@ -220,7 +226,7 @@ impl<M: StateMachine> Process<M> {
             let min_in_sync = to_usize(min_in_sync);
             (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
         };
-        released.1.replicas.iter().map(state).collect()
+        released.turn.replicas.iter().map(state).collect()
     }
 
     /// Returns the commands that were executed since the last call.
@@ -228,7 +234,7 @@ impl<M: StateMachine> Process<M> {
         match &mut self.program {
             Program::Present(driven) => driven.machine.state_machine().take_executed(),
             Program::Released(released) => {
-                let executed = core::mem::take(&mut released.1.executed).into_iter();
+                let executed = core::mem::take(&mut released.turn.executed).into_iter();
                 let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
                     index,
                     version: 1,
@@ -245,7 +251,7 @@ impl<M: StateMachine> Process<M> {
         match &mut self.program {
             Program::Present(driven) => driven.machine.state_machine().take_ended(),
             Program::Released(released) => {
-                let ended = core::mem::take(&mut released.1.ended).into_iter();
+                let ended = core::mem::take(&mut released.turn.ended).into_iter();
                 ended.map(|(session, index)| SessionEnd { session, index }).collect()
             }
         }
@@ -267,14 +273,16 @@ impl<M: StateMachine> Process<M> {
     }
 
     pub(super) fn handle(&mut self, now: Instant, arrival: Arrival) {
-        if let Some((ring, input)) = self.ring.as_mut().zip(arrival.observed()) {
+        if let Some(ring) = &mut self.ring
+            && let Some(input) = arrival.observed()
+        {
             ring.input(now, input);
         }
         match (&mut self.program, arrival) {
             (Program::Present(_), arrival) => self.work(|driven| driven.handle(now, arrival)),
             (Program::Released(released), Arrival::Input(input)) => {
-                let turn = released.0.handle(now, input);
-                released.1.follow(turn);
+                let turn = released.node.handle(now, input);
+                released.turn.follow(turn);
             }
             (Program::Released(_), Arrival::Result(_)) => {
                 unreachable!("an earlier release runs its own tasks")
@@ -289,15 +297,15 @@ impl<M: StateMachine> Process<M> {
         match &mut self.program {
             Program::Present(_) => self.work(|driven| driven.machine.handle_timeout(now)),
             Program::Released(released) => {
-                let turn = released.0.handle_timeout(now);
-                released.1.follow(turn);
+                let turn = released.node.handle_timeout(now);
+                released.turn.follow(turn);
             }
         }
     }
 
     pub(super) fn poll(&mut self) -> Option<Duty> {
         if let Program::Released(released) = &mut self.program {
-            return released.1.outputs.pop_front().map(Duty::Output);
+            return released.turn.outputs.pop_front().map(Duty::Output);
         }
         let Some(mut ring) = self.ring.take() else { return self.work(|driven| driven.poll(|_| {})) };
         let duty = self.work(|driven| driven.poll(|output| ring.output(output)));
@@ -308,12 +316,14 @@ impl<M: StateMachine> Process<M> {
     /// Takes the next result of a job that a node of an earlier release has run.
     pub(super) fn take_released_result(&mut self) -> Option<Input> {
         let Program::Released(released) = &mut self.program else { return None };
-        released.1.results.pop_front()
+        released.turn.results.pop_front()
     }
 
     /// Records that the node has no further output.
     pub(super) fn settled(&mut self) {
-        if let (Program::Present(driven), Some(ring)) = (&self.program, &mut self.ring) {
+        if let Program::Present(driven) = &self.program
+            && let Some(ring) = &mut self.ring
+        {
             ring.settled(&driven.machine);
         }
     }
@@ -335,8 +345,13 @@ impl<M: StateMachine> Process<M> {
     /// Keeps the job that has the state machine. Returns the number of entries that wait for it.
     pub(super) fn queue_job(&mut self, job: NodeJob) -> u64 {
         self.job = Some(job);
-        let indexes = self.node().filter(|node| node.pending_task() == Some(true)).and_then(Node::indexes);
-        indexes.map_or(0, |indexes| indexes.commit.value().saturating_sub(indexes.applied.value()))
+        if let Some(node) = self.node()
+            && node.pending_task() == Some(true)
+            && let Some(indexes) = node.indexes()
+        {
+            return indexes.commit.value().saturating_sub(indexes.applied.value());
+        }
+        0
     }
 
     /// Runs that job, for at most `count` entries or queries.
@@ -380,8 +395,8 @@ impl<M: StateMachine> Process<M> {
         self.last_request
     }
 
-    /// Assigns an ID to a gossip question and records who asked.
-    pub(super) fn owe(&mut self, asker: (u64, u64, CallId)) -> CallId {
+    /// Assigns an ID to a gossip request and records its sender.
+    pub(super) fn owe(&mut self, asker: Requester) -> CallId {
         self.last_call += 1;
         self.asked.insert(CallId(self.last_call), asker);
         CallId(self.last_call)
@@ -392,7 +407,10 @@ impl<M: StateMachine> Process<M> {
 fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M) -> Option<Recorded<M>> {
     let state = node.state_machine();
     let is_in_memory = state.stored().is_none();
-    let mut machine = (is_in_memory && new.rules() == state.rules()).then(|| Recorded::new(new, true))?;
+    if !is_in_memory || new.rules() != state.rules() {
+        return None;
+    }
+    let mut machine = Recorded::new(new, true);
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state.snapshot()).expect("a state machine reads what it has written");
     Some(machine.with_records_of(state))

@@ -52,7 +52,16 @@ pub(super) struct RequestQueues {
     pub(super) ids: Vec<u64>,
     pub(super) clients: u64,
     pub(super) requests: u64,
-    pub(super) unsent: Vec<(Attempt, Request, Instant, oneshot::Sender<Outcome>)>,
+    pub(super) unsent: Vec<UnsentRequest>,
+}
+
+/// A request of a program that the world has not taken yet.
+pub(super) struct UnsentRequest {
+    pub(super) attempt: Attempt,
+    pub(super) request: Request,
+    /// Time by which the client needs a connection.
+    pub(super) connected_by: Instant,
+    pub(super) reply_to: oneshot::Sender<Outcome>,
 }
 
 struct Transport {
@@ -64,12 +73,13 @@ struct Transport {
 
 impl SimulatedTransport for Transport {
     fn ask(&self, to: &PeerName, request: Request, connected_by: Instant) -> BoxFuture<Outcome> {
-        let (sender, receiver) = oneshot::channel();
+        let (reply_to, receiver) = oneshot::channel();
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut mail = lock(&self.outbox.0);
             mail.requests += 1;
-            let attempt = Attempt::new(self.client, (mail.requests, 1), Address::of(to).node);
-            mail.unsent.push((Attempt { sender: self.sender, ..attempt }, request, connected_by, sender));
+            let attempt = Attempt::new(self.client, mail.requests, 1, Address::of(to).node);
+            let attempt = Attempt { sender: self.sender, ..attempt };
+            mail.unsent.push(UnsentRequest { attempt, request, connected_by, reply_to });
         }
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
@@ -88,11 +98,11 @@ impl WorkloadEnvironment for Outbox {
         mail.clients += 1;
         // Each client begins with another node.
         let count = to_u64(mail.ids.len());
-        let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
+        let all = (0..count).map(|step| Names::default().own((client + step) % count + 1).name());
         let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
         let credentials = credentials(holder, 0);
         let role = holder.principal.role();
-        let sender = holder.principal.name().map_or(role.into(), |_| credentials.sender());
+        let sender = if holder.principal.name().is_some() { credentials.sender() } else { role.into() };
         let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
         Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)
     }
@@ -110,7 +120,9 @@ impl WorkloadEnvironment for Outbox {
 impl Running {
     /// Records the ticket of a request. Returns a command in flight whose result it lets the cluster discard.
     pub(super) fn discarded_by(&mut self, request: u64, ticket: Ticket, is_renewal: bool) -> Option<u64> {
-        self.tickets.extend((!is_renewal).then_some((request, ticket)));
+        if !is_renewal {
+            self.tickets.insert(request, ticket);
+        }
         self.tickets
             .retain(|request, _| self.waiting.get(request).is_some_and(|program| !program.is_closed()));
         let earlier = self.tickets.values().filter(|other| other.session == ticket.session);
@@ -127,7 +139,10 @@ impl Running {
             // The clock jumps, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
             for (request, outcome) in arrived.drain(..) {
-                waiting.remove(&request).map(|program| program.send(outcome));
+                if let Some(reply_to) = waiting.remove(&request) {
+                    // The program may have cancelled the request.
+                    let _ = reply_to.send(outcome);
+                }
             }
             // A paused clock moves on only when all tasks wait.
             sleep_until(now).await;

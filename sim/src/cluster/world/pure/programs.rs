@@ -1,7 +1,7 @@
 //! Runs the [programs](crate::cluster::workload) in the pure world: the production async client, on a runtime whose clock is paused.
 //!
 //! ```text
-//!   Event::Programs ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, acts
+//!   Event::Programs ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, events
 //! ```
 //!
 //! The runtime has one thread and no I/O, so its tasks run in a fixed order. It takes a turn in the millisecond after a reply
@@ -12,12 +12,13 @@ use std::sync::{Arc, Mutex};
 use rivven_cluster::node::Request;
 use rivven_cluster::primitives::{lock, saturating_u64};
 use rivven_cluster::session::Proposal;
+use rivven_cluster::sorted_map::SortedMap;
 use tokio::runtime::Builder;
 use tokio::time::Instant;
 
 use super::World;
 use super::event::{Attempt, Event};
-use super::program_runtime::{Outbox, Outcome, RequestQueues, Running};
+use super::program_runtime::{Outbox, Outcome, RequestQueues, Running, UnsentRequest};
 use crate::cluster::app::Application;
 use crate::cluster::app::names::PROGRAMS;
 use crate::cluster::checkers::Rule;
@@ -44,8 +45,16 @@ impl<A: Application> World<A> {
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
         let origin = runtime.block_on(async { Instant::now() });
         let task = runtime.spawn(programs.run());
-        let (waiting, arrived, tickets) = Default::default();
-        self.programs = Some(Running { runtime, origin, task, outbox, waiting, arrived, tickets, due: 1 });
+        self.programs = Some(Running {
+            runtime,
+            origin,
+            task,
+            outbox,
+            waiting: SortedMap::new(),
+            arrived: Vec::new(),
+            tickets: SortedMap::new(),
+            due: 1,
+        });
         self.queue.push(MILLISECOND, Event::Programs);
     }
 
@@ -78,8 +87,8 @@ impl<A: Application> World<A> {
             }
         }
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
-        for (attempt, request, connected_by, program) in unsent {
-            programs.waiting.insert(attempt.request, program);
+        for UnsentRequest { attempt, request, connected_by, reply_to } in unsent {
+            programs.waiting.insert(attempt.request, reply_to);
             // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
                 && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS)

@@ -7,7 +7,7 @@ use rivven_cluster::id::RequestId;
 use rivven_cluster::node::{Input, Reply, Request};
 use rivven_cluster::primitives::to_usize;
 
-use super::event::{Attempt, Event};
+use super::event::{Attempt, CLIENT_HOST, Event};
 use super::links::LinkMessage;
 use super::{World, client_key};
 use crate::cluster::app::Application;
@@ -34,7 +34,7 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
-            self.transmit((0, node), LinkMessage::Request(attempt, request, connected_by));
+            self.transmit((CLIENT_HOST, node), LinkMessage::Request(attempt, request, connected_by));
         }
     }
 
@@ -46,7 +46,8 @@ impl<A: Application> World<A> {
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
         // A connection does not outlast a lasting fault of its host, and a paused process accepts no other.
         let has_lasted = self.now >= self.scenario.shape.faults_until * MILLISECOND;
-        let arrival = arrival.filter(|_| !(path.1 > 0 && self.stays_paused(path.1)));
+        let (_, to) = path;
+        let arrival = if to != CLIENT_HOST && self.stays_paused(to) { None } else { arrival };
         let stall = self.stall(&carried);
         match (carried, arrival) {
             (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
@@ -110,32 +111,41 @@ impl<A: Application> World<A> {
         self.connection_breaks(attempt, delay);
     }
 
+    /// Lets a client learn that no process listens at the address of its request.
+    fn refuse_connection(&mut self, attempt: Attempt) {
+        let delay = self.pause(client_key(attempt.client), 1, 100);
+        let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
+        self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
+    }
+
     pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
         // The operator has taken lost nodes out of the clients' reach.
-        let is_listed = !self.roster.has_returned(node);
-        if !is_listed {
+        if self.roster.has_returned(node) {
             self.checkers.exempt(Exemption::LostNodesUnreachable);
+            return self.refuse_connection(attempt);
         }
-        let Some(process) = self.hosts[super::place(node)].process.as_mut().filter(|_| is_listed) else {
-            let delay = self.pause(client_key(attempt.client), 1, 100);
-            let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
-            return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
+        let Some(process) = &mut self.hosts[super::place(node)].process else {
+            return self.refuse_connection(attempt);
         };
         let id = process.admit(attempt);
         let from = attempt.sender.principal.role();
         let key = self.roster.id(node);
         process.claims.note(id, &request, |partition| self.checkers.leader_epoch(key, partition));
         let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
-        let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
+        if !is_announced {
+            process.announced = Some(attempt.sender);
+        }
         self.connected.insert((attempt.client, node));
         if !self.aims.is_empty() && request.is_export() && self.strike(node, Transition::Backup, None) {
-            self.host(node).process.as_mut().and_then(|process| process.requests.remove(&id));
+            if let Some(process) = &mut self.host(node).process {
+                process.requests.remove(&id);
+            }
             self.connection_breaks_soon(attempt);
         }
         self.marks.observe_request(&request);
         self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.request_id()));
-        if let Some(input) = announcement {
-            self.deliver(node, input);
+        if !is_announced {
+            self.deliver(node, Input::sender(attempt.sender));
         }
         self.deliver(node, Input::Request { id, from, request });
     }
@@ -152,7 +162,7 @@ impl<A: Application> World<A> {
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
         } else {
-            self.transmit((attempt.node, 0), LinkMessage::Reply(attempt, reply));
+            self.transmit((attempt.node, CLIENT_HOST), LinkMessage::Reply(attempt, reply));
         }
     }
 }

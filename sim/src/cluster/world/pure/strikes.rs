@@ -1,4 +1,4 @@
-//! Recognizes the steps of each [`Transition`] in the pure world, and strikes at the one that the plan names.
+//! Recognizes the steps of each [`Transition`] in the pure world, and injects a targeted fault at the one that the plan names.
 
 use rivven_cluster::node::{Event as NodeEvent, Message, Output, Peer, SnapshotMessage};
 use rivven_cluster::partition::metadata::Delta;
@@ -39,7 +39,7 @@ fn transition_of(output: &Output) -> Option<Transition> {
 }
 
 impl<A: Application> World<A> {
-    /// Strikes if an output of a host is the awaited step. Returns whether the output is lost.
+    /// Injects a targeted fault if an output of a host is the awaited step. Returns whether the output is lost.
     pub(super) fn strike_at_output(&mut self, host: u64, output: &Output) -> bool {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
@@ -51,19 +51,26 @@ impl<A: Application> World<A> {
         };
         let peer = match to {
             Peer::Node(id) => (1..=self.roster.spare()).find(|host| self.roster.id(*host) == id.value()),
-            Peer::Address(name) => Some(Address::of(name).node).filter(|host| *host <= self.roster.spare()),
+            Peer::Address(name) => {
+                let host = Address::of(name).node;
+                (host <= self.roster.spare()).then_some(host)
+            }
         };
         self.strike(host, transition, peer)
     }
 
-    /// Counts a step that a host takes with a peer, and strikes if it is the awaited one. Returns whether its message is lost.
+    /// Counts a step that a host takes with a peer, and injects the faults that wait for it.
+    ///
+    /// Returns whether the message of the step is lost.
     pub(super) fn strike(&mut self, host: u64, transition: Transition, peer: Option<u64>) -> bool {
         let mut is_lost = false;
         for mut aim in core::mem::take(&mut self.aims) {
             let window = &self.scenario.faults[aim.place];
             let Fault::Strike { transition: awaited, step, victim } = window.fault else { continue };
             if awaited != transition || aim.passed < step {
-                aim.passed += u64::from(awaited == transition);
+                if awaited == transition {
+                    aim.passed += 1;
+                }
                 self.aims.push(aim);
                 continue;
             }

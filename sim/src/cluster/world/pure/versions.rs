@@ -14,6 +14,7 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::identities::owner;
 use crate::cluster::world::names::Address;
+use crate::cluster::world::roster::process_key;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
@@ -21,7 +22,7 @@ impl<A: Application> World<A> {
     /// Returns the release that a node runs if it starts now. `None` is the present one.
     pub(super) fn release_of(&self, node: u64) -> Option<Release> {
         let is_old = self.roster.features(node, self.now / MILLISECOND) < FEATURE_LEVEL;
-        self.release.clone().filter(|_| is_old)
+        if is_old { self.release.clone() } else { None }
     }
 
     /// Checks whether a node runs an earlier release.
@@ -35,7 +36,7 @@ impl<A: Application> World<A> {
         let now = self.now;
         let config = self.roster.config(node, release.feature_level, self.names, address(node));
         let peers: Vec<Address> = config.peers.iter().map(Address::of).collect();
-        let seed = self.seed.child("node", node * 10_000 + number).stream("release", 0).draw();
+        let seed = self.seed.child("node", process_key(node, number)).stream("release", 0).draw();
         let host = self.host(node);
         host.clock.restart(now);
         host.features = release.feature_level;

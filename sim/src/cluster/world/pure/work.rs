@@ -37,7 +37,8 @@ impl<A: Application> World<A> {
     pub(super) fn charge(&mut self, node: u64, effort: u64) {
         self.checkers.works(self.roster.id(node), effort);
         let unit = saturating_u64(effort::UNIT.as_nanos());
-        let mut cost = Some(effort.saturating_mul(unit)).filter(|cost| *cost >= SHORT).unwrap_or_default();
+        let work_time = effort.saturating_mul(unit);
+        let mut cost = if work_time >= SHORT { work_time } else { 0 };
         let most = self.scenario.shape.stall_micros;
         if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
             cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND);
@@ -45,8 +46,8 @@ impl<A: Application> World<A> {
         // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
         let lags = indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
-        if lags && most > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND && !self.leads(node)
-        {
+        let may_stall = most > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
+        if lags && may_stall && !self.leads(node) {
             cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND * 2);
         }
         if cost == 0 {
@@ -113,7 +114,7 @@ impl<A: Application> World<A> {
 
     pub(super) fn leads(&self, node: u64) -> bool {
         let host = &self.hosts[place(node)];
-        let process = host.process.as_ref().filter(|_| host.waiting.is_none());
-        process.is_some_and(|process| process.has_committed_in_its_term())
+        host.waiting.is_none()
+            && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())
     }
 }

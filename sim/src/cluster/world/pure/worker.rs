@@ -40,10 +40,14 @@ impl<M> Worker<M> {
         self.under_way.is_none()
     }
 
-    /// Returns the client's number of the request that is under way.
+    /// Returns the ID of the pending request. Its lowest bit is set if it opens or renews the session.
     fn request(&self) -> u64 {
         let is_opening = self.under_way.as_ref().is_some_and(|under_way| under_way.is_opening);
         self.ticket.operation << 1 | u64::from(is_opening)
+    }
+
+    fn uses_sessions(&self) -> bool {
+        self.ticket.client.is_multiple_of(2)
     }
 
     /// Checks whether the program mostly reads, with short pauses. It notices a deposed leader that still answers.
@@ -54,18 +58,19 @@ impl<M> Worker<M> {
     /// Returns the request that sends a command, or opens or renews a session for it.
     fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
         let renews = has_faults && self.choices.chance(1, 8);
+        let uses_sessions = self.uses_sessions();
         let Some(PendingCall { call, is_opening, until, .. }) = &mut self.under_way else {
             unreachable!("a command is under way")
         };
         let command = self.ticket.wrap(call.bytes());
         let until = *until;
-        let session = self.session.filter(|_| has_session);
-        *is_opening = (session.is_none() || renews) && self.ticket.client.is_multiple_of(2);
+        let session = if has_session { self.session } else { None };
+        *is_opening = uses_sessions && (session.is_none() || renews);
         let id = self.request();
         match session {
             Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
             Some(session) => ClientInput::Execute { id, session, command, until },
-            None if self.ticket.client.is_multiple_of(2) => {
+            None if uses_sessions => {
                 let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
                 let lifetime = if is_brief { BRIEF_LIFETIME } else { self.lifetime };
                 ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
@@ -89,18 +94,25 @@ impl<A: Application> World<A> {
             client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
             client.attempts.abandon(at);
             let is_command = matches!(under_way.call, Call::Command(_)) && !under_way.is_opening;
-            let why = || Outcome::Failed { reason: "the program did not want to wait".to_owned() };
-            self.conclude(place, if is_command { Outcome::Unknown } else { why() });
+            let outcome = if is_command {
+                Outcome::Unknown
+            } else {
+                Outcome::Failed { reason: "the program did not want to wait".to_owned() }
+            };
+            self.conclude(place, outcome);
             return self.work(place, has_faults, is_over);
         }
         if let Some(until) = self.scenario.shape.rests_until(Traffic::Log, now / MILLISECOND) {
             worker.rests_until = until * MILLISECOND;
         }
-        if now < worker.rests_until || is_over {
-            return if is_over { u64::MAX } else { worker.rests_until };
+        if is_over {
+            return u64::MAX;
+        }
+        if now < worker.rests_until {
+            return worker.rests_until;
         }
         worker.ticket.operation += 1;
-        // After the faults, each call must succeed. Before, some programs have little patience.
+        // After the faults, each call must succeed. Before, some programs have a short timeout.
         let is_hasty = has_faults && worker.choices.chance(1, 8);
         let usual =
             if has_faults { self.scenario.shape.patience } else { self.scenario.shape.calm_patience() };

@@ -83,7 +83,10 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved = Names { have_moved: true, ..Names::default() };
     let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
-    let addresses = all(Names::default()).chain(all(moved).filter(|_| relocates)).collect();
+    let mut addresses: Vec<_> = all(Names::default()).collect();
+    if relocates {
+        addresses.extend(all(moved));
+    }
     let host = client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &stage, &host).run());

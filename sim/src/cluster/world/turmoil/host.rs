@@ -32,6 +32,7 @@ use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::Probe;
 use crate::cluster::world::hosts::site::PORT;
 use crate::cluster::world::identities::Holder;
+use crate::cluster::world::roster::process_key;
 use crate::kit::faults::FaultKind;
 use crate::reachable;
 
@@ -62,7 +63,7 @@ pub(super) async fn run_node(
         let disk_faults = lock(&hardware.disk).disk_faults();
         let exit = hardware.turnstile.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
-        let is_troubled = disk_faults.is_full || disk_faults.is_unreadable || disk_faults.fails_next_sync;
+        let is_troubled = disk_faults.causes_errors();
         match exit.unwrap_or_else(|exit| exit) {
             Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
@@ -78,7 +79,8 @@ pub(super) async fn run_node(
         if disk_faults.is_unreadable {
             lock(&shared.site.node_faults).count_effect(host, FaultKind::ReadErrors);
         }
-        hardware.cut(Cut::Killed, shared.site.seed.stream("halt", host * 10_000 + *lock(&hardware.started)));
+        hardware
+            .cut(Cut::Killed, shared.site.seed.stream("halt", process_key(host, *lock(&hardware.started))));
         tokio::time::sleep(Duration::from_millis(pauses.between(100, 1000))).await;
     }
     core::future::pending().await
@@ -107,8 +109,10 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let started = *lock(&hardware.started);
     let durable =
         shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
-    lock(&shared.site.counts).1 += u64::from(started > 1);
-    let seed = shared.site.seed.child("node", host * 10_000 + started);
+    if started > 1 {
+        lock(&shared.site.counts).restarts += 1;
+    }
+    let seed = shared.site.seed.child("node", process_key(host, started));
     let config = config_of(&shared, host);
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
@@ -155,14 +159,13 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let ended = serve(node, embedder, &stop, renewal, drops).await;
     check_end(&shared.site.checkers, host, watched).await;
     Ok(match ended {
-        Some(ended) => {
-            ended.map_or_else(|error| exit_of(&shared, host, &hardware, error), |()| Exit::ShutDown)
-        }
+        Some(Ok(())) => Exit::ShutDown,
+        Some(Err(error)) => exit_of(&shared, host, &hardware, error),
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
 }
 
-/// Runs the application of a process until its node ends. Returns `None` if it `drops` the node at `stop`.
+/// Runs the application of a process until its node ends. Returns `None` if it drops the node at `stop`.
 async fn serve(
     node: RaftNode,
     mut embedder: Option<Embedder>,

@@ -44,7 +44,7 @@ impl Neighbor {
         while !actor.is_over() {
             let valid = self.renewals.credentials(Caller::Client);
             let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
-            // During the faults, a node may lose some connections, and then has room for others.
+            // During the faults, a node may lose some connections, and then has capacity for others.
             let is_calm = actor.phase() == Phase::Healed;
             let share = LIMITS.client_connections_max / 2;
             match actor.below(4) {

@@ -9,13 +9,14 @@ use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::Held;
 use crate::cluster::workload::default_app::DefaultApp;
+use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
 use crate::cluster::world::identities::owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 
 impl Run {
-    /// Empties the data folder of each founder that keeps the cluster from forming.
+    /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn help_to_form(&mut self, sim: &mut Sim<'_>) {
         let founders = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
         for node in founders {
@@ -106,7 +107,10 @@ impl Run {
             let checkers = lock(&self.shared.site.checkers);
             !checkers.members().is_joint() && checkers.members().voters().len() == all
         };
-        let Some(node) = window.fault.target().filter(|_| can_spare) else { return };
+        if !can_spare {
+            return;
+        }
+        let Some(node) = window.fault.target() else { return };
         self.operation.founder = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
@@ -126,8 +130,8 @@ impl Run {
     }
 
     /// Returns the application, and the release that is installed on a host.
-    fn binary(&self, host: u64) -> (&DefaultApp, u16) {
-        (&self.shared.app, lock(&self.shared.roster).release(host, self.now))
+    fn binary(&self, host: u64) -> Binary<'_, DefaultApp> {
+        Binary { app: &self.shared.app, release: lock(&self.shared.roster).release(host, self.now) }
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.

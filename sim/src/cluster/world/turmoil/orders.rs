@@ -8,12 +8,13 @@ use super::shared::host_name;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::stage::HostCommand;
 use crate::kit::faults::Fault;
+use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
 impl Run {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
-        lock(&self.shared.site.checkers).note_time_of_leases(self.now * 1_000_000);
+        lock(&self.shared.site.checkers).note_time_of_leases(self.now * MILLISECOND);
         for act in self.shared.stage.take_acts() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
             let order = act.record(
@@ -25,12 +26,14 @@ impl Run {
                 self.carry_out(sim, host, order);
             }
         }
-        if let Some(host) = self.stopping.filter(|host| !self.runs(*host)) {
+        if let Some(host) = self.stopping
+            && !self.runs(host)
+        {
             self.stopping = None;
             self.shared.stage.has_stopped(host);
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
-        self.shared.stage.show(self.now * 1_000_000, &lock(&self.shared.site.checkers), phase);
+        self.shared.stage.show(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.

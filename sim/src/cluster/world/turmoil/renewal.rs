@@ -25,19 +25,28 @@ pub(super) struct Renewals {
     steps: Option<[u64; 3]>,
     /// Time between two certificates of a holder, each of which lasts twice as long.
     period: Option<u64>,
-    /// The certificates of the restricted programs expire at the first time, and are renewed at the second.
-    lapse: Option<[u64; 2]>,
+    lapse: Option<Lapse>,
+}
+
+/// An interval in which the restricted programs have no valid certificates.
+#[derive(Clone, Copy)]
+struct Lapse {
+    expires_at: u64,
+    renews_at: u64,
 }
 
 impl Renewals {
     pub(super) fn of(shape: &Shape) -> Renewals {
-        // Among faults, connections break before and after each step. Without any, each call is judged.
+        // Among faults, connections break before and after each step. Without any, each call is checked.
         let begins = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
         let pause = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
+        let period = u64::from(shape.certificate_seconds) / 2 * 1000;
         Renewals {
             steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * pause)),
-            period: Some(u64::from(shape.certificate_seconds) / 2 * 1000).filter(|period| *period > 0),
-            lapse: shape.certificate_lapse().map(|lapse| [lapse.start * 1000, lapse.end * 1000]),
+            period: (period > 0).then_some(period),
+            lapse: shape
+                .certificate_lapse()
+                .map(|lapse| Lapse { expires_at: lapse.start * 1000, renews_at: lapse.end * 1000 }),
         }
     }
 
@@ -66,9 +75,15 @@ impl Renewals {
     }
 
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
-        let regular = (now / self.period? + 2) * self.period?;
-        let lapse = self.lapse.filter(|[_, ends]| now < *ends && holder.principal.name() == Some(PROGRAMS));
-        Some(lapse.map_or(regular, |[begins, _]| regular.min(begins)))
+        let period = self.period?;
+        let regular = (now / period + 2) * period;
+        if let Some(lapse) = self.lapse
+            && now < lapse.renews_at
+            && holder.principal.name() == Some(PROGRAMS)
+        {
+            return Some(regular.min(lapse.expires_at));
+        }
+        Some(regular)
     }
 
     /// Replaces the credentials a little after each time at which they change. Never returns.
@@ -76,8 +91,8 @@ impl Renewals {
         let late = seed.stream("new certificates", 0).below(LATE_MAX);
         loop {
             let regular = self.period.map(|period| (sim_millis() / period + 1) * period);
-            let times =
-                self.steps.into_iter().flatten().chain(self.lapse.into_iter().flatten()).chain(regular);
+            let lapse = self.lapse.into_iter().flat_map(|lapse| [lapse.expires_at, lapse.renews_at]);
+            let times = self.steps.into_iter().flatten().chain(lapse).chain(regular);
             let Some(next) = times.filter(|at| *at > sim_millis()).min() else {
                 return core::future::pending().await;
             };

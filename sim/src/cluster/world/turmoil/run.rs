@@ -25,12 +25,13 @@ use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::cluster::world::flights::Flights;
 use crate::cluster::world::hosts::hardware::Hardware;
-use crate::cluster::world::hosts::site::Site;
+use crate::cluster::world::hosts::site::{RunCounts, Site};
 use crate::cluster::world::phases::Phases;
-use crate::cluster::world::roster::Roster;
+use crate::cluster::world::roster::{Roster, process_key};
 use crate::cluster::world::stored::{Image, InterruptedWrite};
 use crate::kit::faults::{Fault, FaultKind, Host, Window};
 use crate::kit::quic::entropy;
+use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
@@ -58,6 +59,12 @@ enum Change {
     Ends,
 }
 
+/// A power loss that waits for a write.
+struct PendingCrash {
+    place: usize,
+    since: u64,
+}
+
 /// Progress of the operator's action.
 #[derive(Default)]
 pub(super) struct Operation {
@@ -74,8 +81,8 @@ pub(super) struct Run {
     hosts: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,
-    /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
-    pending_crash: SortedMap<u64, (usize, u64)>,
+    /// Nodes that are about to lose power.
+    pending_crash: SortedMap<u64, PendingCrash>,
     /// Nodes that restart soon, with the time of the restart.
     pub(super) returning: SortedMap<u64, u64>,
     images: SortedMap<usize, Image>,
@@ -83,7 +90,7 @@ pub(super) struct Run {
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come, each with its time and its host.
     pub(super) version_changes: Vec<(u64, u64)>,
-    /// Host whose node is shutting down on an operator's order.
+    /// Host whose node is shutting down on an operator's command.
     pub(super) stopping: Option<u64>,
     pub(super) now: u64,
     undecided: bool,
@@ -165,7 +172,9 @@ impl Run {
     fn populate(&self, sim: &mut Sim<'_>) {
         // Even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
-        for (number, host) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hosts) {
+        let nodes = self.scenario.shape.nodes;
+        let host_count = if needs_spare { nodes + 1 } else { nodes };
+        for (number, host) in (1..=host_count).zip(&self.hosts) {
             let shared = self.shared.clone();
             let host = host.clone();
             sim.host(host_name(number), move || run_node(shared.clone(), number, host.clone()));
@@ -234,7 +243,7 @@ impl Run {
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.pending_crash.insert(*node, (place, self.now));
+                self.pending_crash.insert(*node, PendingCrash { place, since: self.now });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -270,10 +279,10 @@ impl Run {
                 self.count_effect(*node, kind);
             }
             Fault::ClockJump { node, ahead } => {
-                self.hardware(*node).clock.jump(self.now * 1_000_000, ahead * 1_000_000);
+                self.hardware(*node).clock.jump(self.now * MILLISECOND, ahead * MILLISECOND);
                 self.count_effect(*node, kind);
             }
-            Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
+            Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * MILLISECOND, *ppm),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 self.hardware(*node).switch_disk_fault(&window.fault, true, self.scenario.seed);
             }
@@ -303,7 +312,7 @@ impl Run {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => sim.bounce(host_name(*node)),
             Fault::Pause { node } => self.hardware(*node).turnstile.open(),
-            Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
+            Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * MILLISECOND, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 self.hardware(*node).switch_disk_fault(&window.fault, false, self.scenario.seed);
             }
@@ -330,8 +339,8 @@ impl Run {
             |node: u64, since: u64| lock(&self.hardware(node).disk).is_busy() || self.now >= since + PATIENCE;
         let pending_crash = self.pending_crash.iter();
         let due: Vec<(u64, usize)> = pending_crash
-            .filter(|(node, (_, since))| is_due(**node, *since))
-            .map(|(node, (place, _))| (*node, *place))
+            .filter(|(node, crash)| is_due(**node, crash.since))
+            .map(|(node, crash)| (*node, crash.place))
             .collect();
         for (node, place) in due {
             let fault = self.scenario.faults[place].fault.clone();
@@ -346,7 +355,7 @@ impl Run {
         self.returning.remove(&node);
         self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();
-        let key = node * 10_000 + *lock(&hardware.started);
+        let key = process_key(node, *lock(&hardware.started));
         let mut random = self.shared.site.seed.stream("power loss", key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let ended = lock(&hardware.disk).cut(cut, &mut random);
@@ -372,7 +381,7 @@ impl Run {
     fn report(&self, report: &mut Report) {
         let checkers = lock(&self.shared.site.checkers);
         let trace = lock(&self.shared.site.trace);
-        let (elections, restarts) = *lock(&self.shared.site.counts);
+        let RunCounts { elections, restarts } = *lock(&self.shared.site.counts);
         *report = Report {
             effects: lock(&lock(&self.shared.site.node_faults).effects).clone(),
             marks: lock(&self.shared.site.marks).clone(),

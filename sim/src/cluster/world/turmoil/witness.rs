@@ -58,8 +58,10 @@ impl<S: StateMachine> Observer<S> for Witness {
             return;
         }
         self.end_recording();
-        // While an order is in progress, the state is ahead of the applied index.
-        if let (Some(indexes), None) = (node.indexes(), node.pending_task()) {
+        // While a task is in progress, the state is ahead of the applied index.
+        if node.pending_task().is_none()
+            && let Some(indexes) = node.indexes()
+        {
             let mut states = lock(&self.shared.states);
             if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {
                 states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));

@@ -21,8 +21,9 @@ use crate::kit::trace::{Record, Trace};
 pub(super) struct Worker {
     pub(super) number: u64,
     pub(super) app: DefaultApp,
-    /// Its clients during the faults, and after them.
+    /// The client during the faults, with a short timeout.
     pub(super) hasty: Client,
+    /// The client after the faults, with a long timeout.
     pub(super) patient: Client,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) trace: Arc<Mutex<Trace>>,
@@ -40,7 +41,8 @@ impl Worker {
         let lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_over() {
             let is_calm = self.actor.phase() > Phase::Faults;
-            if core::mem::replace(&mut was_calm, is_calm) != is_calm {
+            if is_calm != was_calm {
+                was_calm = is_calm;
                 session = None;
             }
             let client = if is_calm { &self.patient } else { &self.hasty };

@@ -114,11 +114,12 @@ fn write(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
 }
 
 fn play<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Option<&Path>) -> Result<bool, String> {
-    let file = trace.map(|path| {
+    let mut writer: Option<Box<dyn Write + Send>> = None;
+    if let Some(path) = trace {
         let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-        Ok::<Box<dyn Write + Send>, String>(Box::new(BufWriter::new(file)))
-    });
-    let report = run(protocol, scenario, Trace::new(file.transpose()?, None));
+        writer = Some(Box::new(BufWriter::new(file)));
+    }
+    let report = run(protocol, scenario, Trace::new(writer, None));
     let Scenario { seed, nodes, faults, .. } = scenario;
     println!("seed: {seed}, nodes: {nodes}, faults: {} (- had no effect)", faults.len());
     for window in faults {
@@ -145,7 +146,10 @@ fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str
     let range = from..from.checked_add(count).ok_or("the last seed must fit into 64 bits; lower --from")?;
     let seeds = Seeds { range, shard: value(given, "shard"), jobs: value(given, "jobs") };
     #[cfg(feature = "cli")]
-    let bar = indicatif::ProgressBar::new(count / seeds.shard.1);
+    let bar = {
+        let (_, shard_count) = seeds.shard;
+        indicatif::ProgressBar::new(count / shard_count)
+    };
     let started = Instant::now();
     let summary = sweep(protocol, seeds, move |Scenario { seed, .. }, report| {
         if let Some(violation) = &report.violation {

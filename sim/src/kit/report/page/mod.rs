@@ -104,6 +104,14 @@ struct MessageColumns {
     lane: Vec<usize>,
 }
 
+/// The values of the column `fate`.
+impl MessageColumns {
+    const ARRIVED: u8 = 0;
+    const LOST: u8 = 1;
+    const DUPLICATED: u8 = 2;
+    const IN_FLIGHT: u8 = 3;
+}
+
 #[derive(Serialize)]
 struct FaultData<'a> {
     kind: &'a str,
@@ -159,7 +167,7 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
     // No text may close the HTML element that contains the data.
     let data = data.replace("</", "<\\/").replace("<!--", "<\\u0021--");
     let parts = SCRIPTS.iter().chain([&STYLE]);
-    let page = parts.fold(PAGE.to_owned(), |page, (place, part)| page.replace(place, part));
+    let page = parts.fold(PAGE.to_owned(), |page, (placeholder, part)| page.replace(placeholder, part));
     page.replace(RUN, &data)
 }
 
@@ -220,10 +228,10 @@ fn messages(picture: &Picture, lanes: &SortedMap<Lane, usize>, end: u64) -> Mess
         let Some(from) = from.checked_sub(picture.first) else { continue };
         let sent = picture.events[from].at;
         let (arrival, fate) = match arrival {
-            End::Arrived(event) => (Some(*event), 0),
-            End::Copied(event) => (Some(*event), 2),
-            End::Open if sent + UNDER_WAY > end => (None, 3),
-            End::Open => (None, 1),
+            End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
+            End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
+            End::Open if sent + UNDER_WAY > end => (None, MessageColumns::IN_FLIGHT),
+            End::Open => (None, MessageColumns::LOST),
         };
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
         let arrival = arrival.and_then(|event| i64::try_from(event - picture.first).ok());
