@@ -29,9 +29,9 @@ const NO_ATTEMPT: &str = "the request timed out before its first attempt";
 /// Shortest and longest pause before another attempt, in milliseconds.
 const PAUSE: (u64, u64) = (10, 60);
 /// Time that a node can need to reject a write.
-const ATTEMPT_TIME: Duration = Duration::from_millis(500);
+const REJECTION_TIME: Duration = Duration::from_millis(500);
 /// Time that a busy leader can need to apply or reject a command.
-const BUSY_TIME: Duration = Duration::from_secs(4);
+const BUSY_LEADER_TIME: Duration = Duration::from_secs(4);
 
 /// The reason why one attempt of a request failed, as the transport reports it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -73,7 +73,7 @@ pub enum Next {
 #[derive(Clone, Debug)]
 pub(super) struct Attempts {
     /// Whether the request may be sent again although a node may have carried it out.
-    pub(super) may_repeat: bool,
+    pub(super) may_retry: bool,
     /// Whether a node may have carried it out.
     pub(super) may_have_happened: bool,
     /// Reason for the last failure.
@@ -83,15 +83,15 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(may_repeat: bool) -> Attempts {
-        Attempts { may_repeat, may_have_happened: false, reason: None, refusal: None }
+    pub(super) fn new(may_retry: bool) -> Attempts {
+        Attempts { may_retry, may_have_happened: false, reason: None, refusal: None }
     }
 
     /// Records a failed attempt. Returns whether another one is allowed.
     pub(super) fn failed(&mut self, reason: String, may_have_happened: bool) -> bool {
         self.reason = Some(reason);
         self.may_have_happened |= may_have_happened;
-        self.may_repeat || !self.may_have_happened
+        self.may_retry || !self.may_have_happened
     }
 
     pub(super) fn reason(&self) -> String {
@@ -114,17 +114,17 @@ pub struct Call {
     /// Whether the request changes nothing, so that no outcome is unknown.
     is_read: bool,
     /// Whether the next attempt may go to the node in the process of the client.
-    may_stay: bool,
+    may_use_local: bool,
     /// Whether the last attempt went there.
-    has_stayed: bool,
+    was_local: bool,
     /// Whether the last attempt followed the hint of a node at once.
-    has_followed: bool,
+    followed_redirect: bool,
     refusals: Refusals,
     /// Whether the request has a command for the state machine.
     has_command: bool,
     until: Instant,
     /// Times at which the first and the last attempt began.
-    began: Option<Instant>,
+    first_attempt_at: Option<Instant>,
     sent: Instant,
 }
 
@@ -132,7 +132,7 @@ impl Call {
     /// Creates the state for a request that may be retried until the deadline `until`.
     #[must_use]
     pub fn new(request: &Request, until: Instant) -> Call {
-        let (may_repeat, is_read) = match request {
+        let (may_retry, is_read) = match request {
             Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
                 (false, false)
             }
@@ -153,16 +153,16 @@ impl Call {
             Request::Ask { .. } => (false, false),
         };
         Call {
-            attempts: Attempts::new(may_repeat),
+            attempts: Attempts::new(may_retry),
             is_proposal: matches!(request, Request::Propose(_)),
             is_read,
-            may_stay: matches!(request, Request::Query { .. }),
-            has_stayed: false,
-            has_followed: false,
+            may_use_local: matches!(request, Request::Query { .. }),
+            was_local: false,
+            followed_redirect: false,
             refusals: Refusals::default(),
             has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
             until,
-            began: None,
+            first_attempt_at: None,
             sent: Instant::ORIGIN,
         }
     }
@@ -173,15 +173,15 @@ impl Call {
     ///
     /// Returns the final error of the request if its deadline has passed, or if `nodes` is empty.
     pub fn begin(&mut self, now: Instant, nodes: &mut Nodes) -> Result<PeerName, ClientError> {
-        if now >= self.until || self.would_be_cut_short(now) {
-            return Err(self.give_up());
+        if now >= self.until || self.is_too_late_for_write(now) {
+            return Err(self.final_error());
         }
-        self.began = self.began.or(Some(now));
+        self.first_attempt_at = self.first_attempt_at.or(Some(now));
         self.sent = now;
-        let own = if self.may_stay { nodes.own(now) } else { None };
-        self.may_stay = false;
-        self.has_stayed = own.is_some();
-        own.or_else(|| nodes.choose(now)).ok_or_else(|| self.give_up())
+        let local = if self.may_use_local { nodes.local(now) } else { None };
+        self.may_use_local = false;
+        self.was_local = local.is_some();
+        local.or_else(|| nodes.choose(now)).ok_or_else(|| self.final_error())
     }
 
     /// Handles the outcome of an attempt at `address`, and returns the next step.
@@ -194,7 +194,7 @@ impl Call {
     ) -> Next {
         // Of the rejections, only a revocation continues after the match.
         let is_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
-        let (why, may_have_happened) = match outcome {
+        let (reason, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
                 let rejection = compat::rejection::decode(rejection);
                 if let Rejection::Denied(reason) = &rejection
@@ -208,27 +208,31 @@ impl Call {
                 }
             }
             Ok(Reply::Unknown) => {
-                let why = "the node lost its leadership, or the response exceeded 16 MiB or its free memory";
-                (why.to_owned(), true)
+                let reason =
+                    "the node lost its leadership, or the response exceeded 16 MiB or its free memory";
+                (reason.to_owned(), true)
             }
             Ok(reply) => {
                 if let Reply::Members(members) = &reply {
                     nodes.set_members(members);
                 }
-                if !self.has_stayed {
-                    nodes.keep_to(address);
+                if !self.was_local {
+                    nodes.stick_to(address);
                 }
                 return Next::Done(Ok(reply));
             }
             Err(Failure::TooLarge(length)) => {
                 // A node with a higher limit may have carried out an earlier attempt.
-                let error =
-                    if self.is_in_doubt() { self.give_up() } else { Failure::TooLarge(length).into() };
+                let error = if self.is_outcome_unknown() {
+                    self.final_error()
+                } else {
+                    Failure::TooLarge(length).into()
+                };
                 return Next::Done(Err(error));
             }
             Err(Failure::Lost(lost)) => (lost, true),
             Err(Failure::NotSent(failed)) => {
-                self.refusals.unreached(address);
+                self.refusals.record_unreachable(address);
                 (failed, false)
             }
             Err(Failure::Refused(refused)) => {
@@ -237,37 +241,37 @@ impl Call {
                 (refused, false)
             }
         };
-        self.leave(now, address, is_refused, nodes);
+        self.avoid_node(now, address, is_refused, nodes);
         let is_cut_short = !may_have_happened && now >= self.until;
         // An attempt that the deadline cuts short says less than the one before.
-        let why = match self.attempts.reason.take().filter(|_| is_cut_short) {
+        let reason = match self.attempts.reason.take().filter(|_| is_cut_short) {
             Some(before) => before,
-            None => reason_at(address, &why),
+            None => reason_at(address, &reason),
         };
-        if self.attempts.failed(why, may_have_happened) && !self.refusals.are_final() {
+        if self.attempts.failed(reason, may_have_happened) && !self.refusals.are_final() {
             Next::Pause
         } else {
-            Next::Done(Err(self.give_up()))
+            Next::Done(Err(self.final_error()))
         }
     }
 
     /// Makes the next answer count as that of the earlier attempt which began at `sent`.
-    pub(super) fn return_to_attempt(&mut self, sent: Instant) {
+    pub(super) fn resume_attempt(&mut self, sent: Instant) {
         self.sent = sent;
     }
 
     /// Leaves the node of a failed attempt.
-    fn leave(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
-        if self.has_stayed {
-            nodes.leave_own(now);
+    fn avoid_node(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
+        if self.was_local {
+            nodes.avoid_local(now);
         } else if is_refused {
-            nodes.leave_refusing(now, address);
+            nodes.avoid_refusing(now, address);
         } else {
-            nodes.leave(now, address);
+            nodes.avoid(now, address);
         }
         // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
-        for address in self.refusals.blameless() {
-            nodes.forgive(address);
+        for address in self.refusals.refusing_with_majority() {
+            nodes.stop_avoiding(address);
         }
     }
 
@@ -284,61 +288,71 @@ impl Call {
         {
             return Next::Done(Err(ClientError::AnswerTooLarge { length, limit }));
         }
-        let continues = self.attempts.failed(format!("{address}: {rejection}"), false);
-        let can_succeed = if self.has_stayed {
+        let may_retry = self.attempts.failed(format!("{address}: {rejection}"), false);
+        let can_succeed = if self.was_local {
             // What this node says does not concern the one that the client prefers among the others.
-            nodes.leave_own(now);
-            nodes.clone().follow(now, &rejection, address, self.is_proposal)
+            nodes.avoid_local(now);
+            nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)
         } else {
-            nodes.follow(now, &rejection, address, self.is_proposal)
+            nodes.follow_rejection(now, &rejection, address, self.is_proposal)
         };
-        if !can_succeed || !continues {
+        if !can_succeed || !may_retry {
             // Another node may have carried out an earlier attempt, although this one rejects the request.
-            return Next::Done(Err(if self.is_in_doubt() { self.give_up() } else { rejection.into() }));
+            return Next::Done(Err(if self.is_outcome_unknown() {
+                self.final_error()
+            } else {
+                rejection.into()
+            }));
         }
-        if self.refusals.are_final() || (rejection == Rejection::Busy && self.is_too_late(now)) {
-            return Next::Done(Err(self.give_up()));
+        if self.refusals.are_final()
+            || (rejection == Rejection::Busy && self.is_too_late_for_busy_leader(now))
+        {
+            return Next::Done(Err(self.final_error()));
         }
         // Only one hint is followed without a pause, so nodes that send the client around cannot keep it busy.
-        let has_hint =
+        let is_redirect =
             matches!(&rejection, Rejection::NotLeader { address: Some(hint), .. } if hint != address);
-        self.has_followed = has_hint && !self.has_followed;
-        if self.has_followed { Next::AtOnce } else { Next::Pause }
+        self.followed_redirect = is_redirect && !self.followed_redirect;
+        if self.followed_redirect { Next::AtOnce } else { Next::Pause }
     }
 
     /// Returns whether the deadline could end another attempt of a write, and so turn a certain failure into an unknown
     /// outcome.
-    fn would_be_cut_short(&self, now: Instant) -> bool {
-        let Some(began) = self.began.filter(|_| !self.is_read && !self.may_have_happened()) else {
+    fn is_too_late_for_write(&self, now: Instant) -> bool {
+        let Some(first_attempt_at) =
+            self.first_attempt_at.filter(|_| !self.is_read && !self.may_have_happened())
+        else {
             return false;
         };
-        now + ATTEMPT_TIME.min(self.until.saturating_since(began) / 10) > self.until
+        now + REJECTION_TIME.min(self.until.saturating_since(first_attempt_at) / 10) > self.until
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
-    fn is_too_late(&self, now: Instant) -> bool {
-        let timeout = self.until.saturating_since(self.began.unwrap_or(now));
-        self.has_command && !self.may_have_happened() && now + BUSY_TIME.min(timeout / 5 * 2) > self.until
+    fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
+        let timeout = self.until.saturating_since(self.first_attempt_at.unwrap_or(now));
+        self.has_command
+            && !self.may_have_happened()
+            && now + BUSY_LEADER_TIME.min(timeout / 5 * 2) > self.until
     }
 
     /// Returns the error for a request that is not retried again.
-    fn give_up(&self) -> ClientError {
+    fn final_error(&self) -> ClientError {
         let reason = self.attempts.reason();
-        if self.is_in_doubt() {
+        if self.is_outcome_unknown() {
             return ClientError::Unknown(reason);
         }
         self.refusals.denial().cloned().unwrap_or(ClientError::Unavailable(reason))
     }
 
     /// Returns whether an attempt may have changed the state of the cluster.
-    fn is_in_doubt(&self) -> bool {
+    fn is_outcome_unknown(&self) -> bool {
         self.may_have_happened() && !self.is_read
     }
 
     /// Returns the error for a request whose client was closed.
     #[cfg(feature = "quic-base")]
     pub(crate) fn closed(&self) -> ClientError {
-        if self.is_in_doubt() { self.give_up() } else { ClientError::Closed }
+        if self.is_outcome_unknown() { self.final_error() } else { ClientError::Closed }
     }
 
     /// Returns whether the request changes nothing.
@@ -364,15 +378,15 @@ impl Call {
 
     /// Returns a random backoff of 10 to 60 ms, so that clients do not retry in lockstep.
     #[must_use]
-    pub fn pause(choices: &mut Stream) -> Duration {
-        Duration::from_millis(choices.between(PAUSE.0, PAUSE.1))
+    pub fn pause(rng: &mut Stream) -> Duration {
+        Duration::from_millis(rng.between(PAUSE.0, PAUSE.1))
     }
 }
 
 /// Prefixes the reason for a failure with the node's address, unless the reason already starts with it.
-pub(crate) fn reason_at(address: &PeerName, why: &str) -> String {
-    let has_address = why.strip_prefix(address.as_str()).is_some_and(|rest| rest.starts_with([' ', ':']));
-    if has_address { why.to_owned() } else { format!("{address}: {why}") }
+pub(crate) fn reason_at(address: &PeerName, reason: &str) -> String {
+    let has_address = reason.strip_prefix(address.as_str()).is_some_and(|rest| rest.starts_with([' ', ':']));
+    if has_address { reason.to_owned() } else { format!("{address}: {reason}") }
 }
 
 #[cfg(test)]
@@ -432,9 +446,9 @@ mod tests {
                     &mut nodes,
                 );
             }
-            assert_eq!(call.give_up().denial(), is_refused.then_some(DenialKind::Expired));
+            assert_eq!(call.final_error().denial(), is_refused.then_some(DenialKind::Expired));
             rejected(&mut call, &mut nodes, 1, Rejection::Busy);
-            assert_eq!(call.give_up().denial(), None);
+            assert_eq!(call.final_error().denial(), None);
         }
     }
 
@@ -609,7 +623,7 @@ mod tests {
         let lost = Err(Failure::Lost("the connection broke".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), lost, &mut nodes), Next::Pause);
         let late = call.begin(call.until(), &mut nodes);
-        assert_matches!(late, Err(ClientError::Unavailable(why)) if why.contains("broke"));
+        assert_matches!(late, Err(ClientError::Unavailable(reason)) if reason.contains("broke"));
     }
 
     #[test]
@@ -629,8 +643,8 @@ mod tests {
         let mut nodes = nodes();
         call.answered(NOW, &name(1), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
         call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
-        let why = "node2:9093: down; node1:9093: revoked".to_owned();
-        assert_eq!(call.begin(call.until(), &mut nodes), Err(ClientError::Unavailable(why)));
+        let reason = "node2:9093: down; node1:9093: revoked".to_owned();
+        assert_eq!(call.begin(call.until(), &mut nodes), Err(ClientError::Unavailable(reason)));
     }
 
     #[test]

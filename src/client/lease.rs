@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::LIFETIMES;
 
 /// Part of the lifetime after which a lease is renewed, and after which a renewal without an answer is sent again.
-const RENEWALS: u32 = 4;
+const RENEWALS_PER_LIFETIME: u32 = 4;
 
 /// Computes when a lease must be renewed, and until when the client may rely on it.
 ///
@@ -47,13 +47,13 @@ impl LeaseTime {
     /// Returns the time at which the next renewal is due.
     #[must_use]
     pub fn due(&self) -> Instant {
-        self.renewed + self.lifetime / RENEWALS
+        self.renewed + self.lifetime / RENEWALS_PER_LIFETIME
     }
 
     /// Returns the time after which the client also sends a renewal to another node. A late answer still counts.
     #[must_use]
     pub fn patience(&self) -> Duration {
-        self.lifetime / RENEWALS
+        self.lifetime / RENEWALS_PER_LIFETIME
     }
 
     /// Records that a command that was sent at `sent` was acknowledged at `now`. A lease that was lost in the meantime

@@ -20,7 +20,7 @@ use crate::node::{Reply, Request};
 
 /// Time without an answer after which a request is also sent to another node. It exceeds the 5 s for which a node holds a
 /// query, and doubles with each silent attempt.
-const SILENCE: Duration = Duration::from_secs(6);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// An input of a [`ClientMachine`]: a request from the application, or a result from the transport.
 ///
@@ -130,7 +130,7 @@ pub enum ClientOutput {
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,
-    pauses: Stream,
+    backoff_rng: Stream,
     now: Instant,
     requests: SortedMap<u64, Pending>,
     /// Time at which each request has to be looked at.
@@ -138,7 +138,7 @@ pub struct ClientMachine {
     /// Sessions that this client has opened and that may be open.
     sessions: SortedMap<LogIndex, Session>,
     /// Those of them in which a command may get a number now.
-    freed: BTreeSet<LogIndex>,
+    ready_sessions: BTreeSet<LogIndex>,
     outputs: VecDeque<ClientOutput>,
 }
 
@@ -172,13 +172,13 @@ struct SilentAttempt {
 
 #[derive(Clone, Debug)]
 enum Kind {
-    Alone(Request),
+    Standalone(Request),
     InSession {
         session: LogIndex,
         command: Bytes,
         /// `None` while the command waits for one.
         number: Option<u64>,
-        is_again: bool,
+        is_retry: bool,
     },
 }
 
@@ -188,12 +188,12 @@ impl ClientMachine {
     pub fn new(nodes: Nodes, seed: Seed) -> ClientMachine {
         ClientMachine {
             nodes,
-            pauses: seed.stream("client backoff", 0),
+            backoff_rng: seed.stream("client backoff", 0),
             now: Instant::ORIGIN,
             requests: SortedMap::new(),
             timers: BTreeSet::new(),
             sessions: SortedMap::new(),
-            freed: BTreeSet::new(),
+            ready_sessions: BTreeSet::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -227,9 +227,9 @@ impl ClientMachine {
         let has_number = number.is_some();
         if !has_number {
             open.waiting.push_back(id);
-            self.freed.insert(session);
+            self.ready_sessions.insert(session);
         }
-        self.start(id, Kind::InSession { session, command, number, is_again: false }, &request, until);
+        self.start(id, Kind::InSession { session, command, number, is_retry: false }, &request, until);
         if has_number {
             self.send(id);
         }
@@ -237,7 +237,7 @@ impl ClientMachine {
 
     /// Sends the commands that can get a number now.
     fn assign_numbers(&mut self) {
-        while let Some(session) = self.freed.pop_first() {
+        while let Some(session) = self.ready_sessions.pop_first() {
             let Some(open) = self.sessions.get_mut(&session) else { continue };
             let Some(id) = open.waiting.front().copied() else {
                 if open.numbers.has_ended() {
@@ -245,21 +245,21 @@ impl ClientMachine {
                 }
                 continue;
             };
-            let Some(Pending { kind: Kind::InSession { number, is_again, .. }, .. }) =
+            let Some(Pending { kind: Kind::InSession { number, is_retry, .. }, .. }) =
                 self.requests.get_mut(&id)
             else {
                 unreachable!("a request that ends leaves the queue");
             };
-            match open.numbers.begin(*is_again) {
+            match open.numbers.begin(*is_retry) {
                 Ok(None) => continue,
                 Ok(assigned) => {
                     *number = assigned;
                     open.waiting.pop_front();
                     self.send(id);
                 }
-                Err(error) => self.conclude(id, Err(error)),
+                Err(error) => self.complete(id, Err(error)),
             }
-            self.freed.insert(session);
+            self.ready_sessions.insert(session);
         }
     }
 
@@ -268,13 +268,13 @@ impl ClientMachine {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         let to = match pending.call.begin(self.now, &mut self.nodes) {
             Ok(to) => to,
-            Err(error) => return self.conclude(id, Err(error)),
+            Err(error) => return self.complete(id, Err(error)),
         };
         let request = match &pending.kind {
-            Kind::Alone(request) => request.clone(),
+            Kind::Standalone(request) => request.clone(),
             Kind::InSession { session, command, number, .. } => {
                 let Some(open) = self.sessions.get(session) else {
-                    return self.conclude(id, Err(ClientError::SessionExpired));
+                    return self.complete(id, Err(ClientError::SessionExpired));
                 };
                 let ticket = open.numbers.ticket(number.unwrap_or(Numbers::RENEWAL));
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
@@ -285,18 +285,19 @@ impl ClientMachine {
         let attempt = pending.attempt;
         let until = pending.call.until();
         // A lease must have time for a renewal at another node.
-        let first = match &pending.kind {
-            Kind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {
-                self.sessions.get(session).map_or(SILENCE, |open| open.numbers.time().patience().min(SILENCE))
-            }
-            Kind::InSession { .. } | Kind::Alone(_) => SILENCE,
+        let first_timeout = match &pending.kind {
+            Kind::InSession { session, number: Some(Numbers::RENEWAL), .. } => self
+                .sessions
+                .get(session)
+                .map_or(ATTEMPT_TIMEOUT, |open| open.numbers.time().patience().min(ATTEMPT_TIMEOUT)),
+            Kind::InSession { .. } | Kind::Standalone(_) => ATTEMPT_TIMEOUT,
         };
-        let patience = pending.silent.iter().fold(first, |time, _| time.saturating_mul(2));
+        let timeout = pending.silent.iter().fold(first_timeout, |time, _| time.saturating_mul(2));
         // The silent attempt can arrive after later requests. An administrative one would then undo them.
-        let is_harmless = pending.call.is_read()
+        let may_hedge = pending.call.is_read()
             || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
-        let is_limited = is_harmless && patience < until.saturating_since(self.now);
-        self.set_timer(id, if is_limited { self.now + patience } else { until });
+        let has_timeout = may_hedge && timeout < until.saturating_since(self.now);
+        self.set_timer(id, if has_timeout { self.now + timeout } else { until });
         self.outputs.push_back(ClientOutput::Send { id, attempt, to, request });
     }
 
@@ -314,7 +315,7 @@ impl ClientMachine {
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
             Some(silent) => {
                 pending.sent_to = None;
-                pending.call.return_to_attempt(silent.sent);
+                pending.call.resume_attempt(silent.sent);
                 Some(silent.to.clone())
             }
             None => pending.sent_to.take_if(|_| pending.attempt == attempt),
@@ -327,61 +328,64 @@ impl ClientMachine {
     fn end_attempt(&mut self, id: u64, address: &PeerName, outcome: Result<Reply, Failure>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         match pending.call.answered(self.now, address, outcome, &mut self.nodes) {
-            Next::Done(result) => self.done(id, result),
+            Next::Done(result) => self.handle_result(id, result),
             Next::AtOnce => self.send(id),
             Next::Pause => {
-                let pause = self.now + Call::pause(&mut self.pauses);
-                let at = pause.min(pending.call.until());
+                let retry_at = self.now + Call::pause(&mut self.backoff_rng);
+                let at = retry_at.min(pending.call.until());
                 self.set_timer(id, at);
             }
         }
     }
 
-    fn done(&mut self, id: u64, result: Result<Reply, ClientError>) {
+    fn handle_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         // A command may continue under a new number, which no earlier attempt has.
         pending.silent.clear();
         match (&mut pending.kind, result) {
-            (Kind::Alone(Request::Propose(Proposal::Open { lifetime })), Ok(Reply::Opened { session })) => {
+            (
+                Kind::Standalone(Request::Propose(Proposal::Open { lifetime })),
+                Ok(Reply::Opened { session }),
+            ) => {
                 let time = LeaseTime::new(*lifetime, pending.call.sent());
                 let open = Session { numbers: Numbers::new(session, time), waiting: VecDeque::new() };
                 self.sessions.retain(|_, open| !open.numbers.time().is_long_over(self.now));
                 self.sessions.insert(session, open);
-                self.conclude(id, Ok(Reply::Opened { session }));
+                self.complete(id, Ok(Reply::Opened { session }));
             }
-            (Kind::Alone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
-                self.conclude(id, Err(ClientError::TooManySessions));
+            (Kind::Standalone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
+                self.complete(id, Err(ClientError::TooManySessions));
             }
-            (Kind::InSession { session, number, is_again, .. }, Ok(reply)) => {
+            (Kind::InSession { session, number, is_retry, .. }, Ok(reply)) => {
                 let Some(open) = self.sessions.get_mut(session) else {
-                    return self.conclude(id, Err(ClientError::SessionExpired));
+                    return self.complete(id, Err(ClientError::SessionExpired));
                 };
                 let last = number.unwrap_or(Numbers::RENEWAL);
                 match open.numbers.answered(self.now, last, reply, &pending.call) {
-                    Ok(Some(reply)) => self.conclude(id, Ok(reply)),
-                    Err(error) => self.conclude(id, Err(error)),
+                    Ok(Some(reply)) => self.complete(id, Ok(reply)),
+                    Err(error) => self.complete(id, Err(error)),
                     Ok(None) => {
                         open.numbers.end(last);
                         open.waiting.push_front(id);
-                        self.freed.insert(*session);
+                        self.ready_sessions.insert(*session);
                         *number = None;
-                        *is_again = true;
+                        *is_retry = true;
                         let until = pending.call.until();
                         self.set_timer(id, until);
                     }
                 }
             }
-            (_, result) => self.conclude(id, result),
+            (_, result) => self.complete(id, result),
         }
     }
 
-    fn conclude(&mut self, id: u64, result: Result<Reply, ClientError>) {
-        self.forget(id);
+    fn complete(&mut self, id: u64, result: Result<Reply, ClientError>) {
+        self.remove_request(id);
         self.outputs.push_back(ClientOutput::Done { id, result });
     }
 
     /// Removes a request, if it is pending.
-    fn forget(&mut self, id: u64) {
+    fn remove_request(&mut self, id: u64) {
         let Some(pending) = self.requests.remove(&id) else { return };
         self.timers.remove(&(pending.timer, id));
         if let Kind::InSession { session, number, .. } = pending.kind
@@ -391,7 +395,7 @@ impl ClientMachine {
                 Some(number) => open.numbers.end(number),
                 None => open.waiting.retain(|waiting| *waiting != id),
             }
-            self.freed.insert(session);
+            self.ready_sessions.insert(session);
         }
     }
 
@@ -410,11 +414,11 @@ impl Machine for ClientMachine {
         if let ClientInput::Ask { id, .. } | ClientInput::Execute { id, .. } | ClientInput::End { id, .. } =
             input
         {
-            self.forget(id);
+            self.remove_request(id);
         }
         match input {
             ClientInput::Ask { id, request, until } => {
-                self.start(id, Kind::Alone(request.clone()), &request, until);
+                self.start(id, Kind::Standalone(request.clone()), &request, until);
                 self.send(id);
             }
             ClientInput::Execute { id, session, command, until } => {
@@ -424,7 +428,7 @@ impl Machine for ClientMachine {
             ClientInput::End { id, session, until } => {
                 self.execute(id, session, Bytes::new(), Some(Ticket::END), until);
             }
-            ClientInput::Cancel { id } => self.forget(id),
+            ClientInput::Cancel { id } => self.remove_request(id),
             ClientInput::Answered { id, attempt, outcome } => self.answered(id, attempt, outcome),
         }
         self.assign_numbers();
@@ -504,7 +508,7 @@ mod tests {
         tickets.collect()
     }
 
-    fn done() -> Reply {
+    fn handle_result() -> Reply {
         let at = Position { index: LogIndex::new(9), term: Term::new(2) };
         Reply::Done { at, answer: Bytes::new() }
     }
@@ -580,7 +584,7 @@ mod tests {
             Request::change_policy(crate::access::Change::Unrestrict("shop.client".parse().unwrap()));
         for request in [Request::Propose(Proposal::Command("b".into())), unrestrict] {
             let now = client.now;
-            client.handle(now, ClientInput::Ask { id: 2, request, until: now + 5 * SILENCE });
+            client.handle(now, ClientInput::Ask { id: 2, request, until: now + 5 * ATTEMPT_TIMEOUT });
             assert_eq!(core::iter::from_fn(|| next_attempt(&mut client)).count(), 1);
         }
     }

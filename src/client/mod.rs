@@ -28,8 +28,6 @@ mod call;
 mod channel;
 mod group;
 mod holding;
-#[cfg(feature = "quic-base")]
-mod identity;
 mod lease;
 mod machine;
 mod namespace;
@@ -38,6 +36,8 @@ mod outcome;
 mod partition_call;
 mod place;
 mod position;
+#[cfg(feature = "quic-base")]
+mod producer_state;
 mod reader;
 mod refusals;
 mod session;
@@ -74,11 +74,11 @@ pub use self::{
 #[cfg(feature = "quic-base")]
 pub(crate) use self::channel::{Channel, Outcome, Payload};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::identity::{Identity, Lane};
-#[cfg(feature = "quic-base")]
 pub(crate) use self::outcome::{check_length, decode};
 #[cfg(feature = "quic-base")]
 pub(crate) use self::place::{is_place, shares};
+#[cfg(feature = "quic-base")]
+pub(crate) use self::producer_state::{Identity, Lane};
 
 #[cfg(feature = "quic-base")]
 #[doc(inline)]

@@ -61,7 +61,7 @@ impl Namespace {
         }
     }
 
-    fn bare(&self, key: &mut Bytes) {
+    fn strip_prefix(&self, key: &mut Bytes) {
         *key = key.slice(self.0.len().min(key.len())..);
     }
 
@@ -69,7 +69,7 @@ impl Namespace {
     #[must_use]
     pub fn page(&self, mut page: Page) -> Page {
         for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
-            self.bare(key);
+            self.strip_prefix(key);
         }
         page
     }
@@ -80,7 +80,7 @@ impl Namespace {
         for outcome in &mut done.outcomes {
             if let Outcome::Scanned(page) = outcome {
                 for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
-                    self.bare(key);
+                    self.strip_prefix(key);
                 }
             }
         }
@@ -91,7 +91,7 @@ impl Namespace {
     #[must_use]
     pub fn changes(&self, mut changes: Changes) -> Changes {
         for change in &mut changes.changes {
-            self.bare(&mut change.key);
+            self.strip_prefix(&mut change.key);
         }
         changes
     }

@@ -12,14 +12,14 @@ use crate::base::time::Instant;
 use crate::node::{Members, Rejection};
 
 /// Time for which the node in the process of the client gets no queries after it could not answer one.
-const OWN_PAUSE: Duration = Duration::from_secs(5);
+const LOCAL_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Time for which a node that could not be reached is tried only after all others.
-const FAILURE_MEMORY: Duration = Duration::from_secs(5);
+const AVOID_TIME: Duration = Duration::from_secs(5);
 
 /// Time for which a hint to such a node is ignored: the one that gave it has not noticed yet that the leader has
 /// stopped.
-const HINT_PAUSE: Duration = Duration::from_secs(1);
+const HINT_IGNORE_TIME: Duration = Duration::from_secs(1);
 
 /// The addresses that a client knows, and its choice of the node for the next request.
 ///
@@ -36,9 +36,9 @@ pub struct Nodes {
     /// Addresses of the members, once they are known.
     members: Vec<PeerName>,
     /// Node in the process of the client.
-    own: Option<PeerName>,
+    local: Option<PeerName>,
     /// Time from which that node gets queries again, after it could not answer one.
-    own_after: Instant,
+    local_retry_at: Instant,
     /// Node that answered last, or that another one named as the leader.
     preferred: Option<PeerName>,
     /// Index of the next address to try while no node is preferred.
@@ -55,7 +55,7 @@ impl Nodes {
     /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
-        let own_after = Instant::ORIGIN;
+        let local_retry_at = Instant::ORIGIN;
         let avoided = SortedMap::new();
         let out_of_service = BTreeSet::new();
         let configured = addresses.len();
@@ -63,8 +63,8 @@ impl Nodes {
             addresses,
             configured,
             members: Vec::new(),
-            own: None,
-            own_after,
+            local: None,
+            local_retry_at,
             preferred: None,
             next: 0,
             avoided,
@@ -91,17 +91,17 @@ impl Nodes {
     ///
     /// It gets the first attempt of each query, because any node can answer queries.
     pub fn set_own(&mut self, address: PeerName) {
-        self.own = Some(address);
+        self.local = Some(address);
     }
 
     /// Returns the node in the process of the client, unless it could not answer a short time ago.
-    pub(super) fn own(&self, now: Instant) -> Option<PeerName> {
-        self.own.clone().filter(|_| now >= self.own_after)
+    pub(super) fn local(&self, now: Instant) -> Option<PeerName> {
+        self.local.clone().filter(|_| now >= self.local_retry_at)
     }
 
     /// Sends queries elsewhere for some time: the node in the process of the client has lost the cluster.
-    pub(super) fn leave_own(&mut self, now: Instant) {
-        self.own_after = now + OWN_PAUSE;
+    pub(super) fn avoid_local(&mut self, now: Instant) {
+        self.local_retry_at = now + LOCAL_BACKOFF;
     }
 
     /// Sets the node that gets the next request; `None` selects the next address.
@@ -115,10 +115,10 @@ impl Nodes {
     }
 
     /// Returns whether something holds for most addresses, or for those of most members. Configured ones may be out of date.
-    pub(crate) fn are_most(&self, holds: impl Fn(&PeerName) -> bool) -> bool {
-        [&self.addresses, &self.members]
-            .iter()
-            .any(|all| all.iter().filter(|it| holds(it)).count() * 2 > all.len())
+    pub(crate) fn are_most(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
+        [&self.addresses, &self.members].iter().any(|addresses| {
+            addresses.iter().filter(|address| predicate(address)).count() * 2 > addresses.len()
+        })
     }
 
     /// Returns the preferred node, or the next one that did not fail a short time ago, or else the next one.
@@ -130,28 +130,28 @@ impl Nodes {
         }
         self.avoided.retain(|_, until| *until > now);
         let count = self.addresses.len();
-        let mut places = (0..count).map(|step| self.next.wrapping_add(step) % count);
+        let mut indexes = (0..count).map(|step| self.next.wrapping_add(step) % count);
         let may_serve =
             |address| !self.avoided.contains_key(address) && !self.out_of_service.contains(address);
         let has_choice = self.addresses.iter().any(may_serve);
-        let is_avoided = |place: &usize| has_choice && self.avoided.contains_key(&self.addresses[*place]);
-        let place = places.find(|place| !is_avoided(place))?;
-        self.next = place + 1;
-        Some(self.addresses[place].clone())
+        let is_avoided = |index: &usize| has_choice && self.avoided.contains_key(&self.addresses[*index]);
+        let index = indexes.find(|index| !is_avoided(index))?;
+        self.next = index + 1;
+        Some(self.addresses[index].clone())
     }
 
     /// Leaves a node that could not be reached.
-    pub(super) fn leave(&mut self, now: Instant, address: &PeerName) {
+    pub(super) fn avoid(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
-        self.avoided.insert(address.clone(), now + FAILURE_MEMORY);
+        self.avoided.insert(address.clone(), now + AVOID_TIME);
         self.refusing.remove(address);
     }
 
     /// Leaves a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
     ///
     /// Concurrent requests skip the nodes that have refused one of them, so no single request may see that majority.
-    pub(super) fn leave_refusing(&mut self, now: Instant, address: &PeerName) {
-        self.leave(now, address);
+    pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
+        self.avoid(now, address);
         self.refusing.insert(address.clone());
         self.refusing.retain(|address| self.avoided.get(address).is_some_and(|until| *until > now));
         if self.are_most(|address| self.refusing.contains(address)) {
@@ -160,12 +160,12 @@ impl Nodes {
     }
 
     /// Stops avoiding a node.
-    pub(super) fn forgive(&mut self, address: &PeerName) {
+    pub(super) fn stop_avoiding(&mut self, address: &PeerName) {
         self.avoided.remove(address);
     }
 
     /// Keeps to a node that has answered.
-    pub(super) fn keep_to(&mut self, address: &PeerName) {
+    pub(super) fn stick_to(&mut self, address: &PeerName) {
         if !self.avoided.is_empty() {
             self.avoided.remove(address);
         }
@@ -175,26 +175,26 @@ impl Nodes {
         }
     }
 
-    /// Follows the hint of a rejection by the node at `asked`. Returns whether another attempt can succeed.
-    pub(super) fn follow(
+    /// Follows the hint of a rejection by the node at `sent_to`. Returns whether another attempt can succeed.
+    pub(super) fn follow_rejection(
         &mut self,
         now: Instant,
         rejection: &Rejection,
-        asked: &PeerName,
+        sent_to: &PeerName,
         is_proposal: bool,
     ) -> bool {
-        if matches!(rejection, Rejection::NotFormed | Rejection::Halted) && self.addresses.contains(asked) {
-            self.out_of_service.insert(asked.clone());
+        if matches!(rejection, Rejection::NotFormed | Rejection::Halted) && self.addresses.contains(sent_to) {
+            self.out_of_service.insert(sent_to.clone());
         } else {
-            self.out_of_service.remove(asked);
+            self.out_of_service.remove(sent_to);
         }
         match rejection {
             // A node that names its own address answers at the address of the leader: the hint does not help.
             Rejection::NotLeader { address, .. } => {
                 let has_just_failed = |hint: &PeerName| {
-                    self.avoided.get(hint).is_some_and(|until| *until + HINT_PAUSE > now + FAILURE_MEMORY)
+                    self.avoided.get(hint).is_some_and(|until| *until + HINT_IGNORE_TIME > now + AVOID_TIME)
                 };
-                self.preferred = address.clone().filter(|hint| hint != asked && !has_just_failed(hint));
+                self.preferred = address.clone().filter(|hint| hint != sent_to && !has_just_failed(hint));
             }
             // A node that is cut off from the others cannot confirm reads, and another one can.
             Rejection::NotFormed | Rejection::Halted | Rejection::Unconfirmed => self.preferred = None,

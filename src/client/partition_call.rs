@@ -20,10 +20,10 @@ use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestE
 use crate::wire::REQUEST_BYTES_MAX;
 
 /// Time after which an attempt is late, in addition to the time that the node is asked to wait.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time left for a retry. With less, the answer would arrive too late, and a batch that every leader has
 /// rejected would be reported as possibly written.
-const LEAST: Duration = Duration::from_millis(100);
+const RETRY_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// The reason why a request to the leader of a partition failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -49,13 +49,13 @@ pub struct PartitionCall {
     attempts: Attempts,
     is_write: bool,
     /// Time that the node may hold the request while it has no records to return.
-    waits: Duration,
+    poll_wait: Duration,
     /// Time during which the request may be sent again once a node may have carried it out.
     repeats_for: Duration,
     until: Instant,
     /// Minimum time left for the next attempt.
-    least: Duration,
-    began: Instant,
+    remaining_min: Duration,
+    attempt_started_at: Instant,
 }
 
 impl PartitionCall {
@@ -65,22 +65,22 @@ impl PartitionCall {
     /// `repeats_for`.
     #[must_use]
     pub fn new(request: &PartitionRequest, until: Instant, repeats_for: Duration) -> PartitionCall {
-        let (may_repeat, waits, repeats_for) = match request {
+        let (may_retry, poll_wait, repeats_for) = match request {
             PartitionRequest::Produce(produce) => (produce.stamp.is_some(), Duration::ZERO, repeats_for),
             // Reads are safe to repeat, whatever happened to the earlier attempt.
             PartitionRequest::Consume(consume) => (true, consume.wait, Duration::MAX),
             PartitionRequest::Offsets => (true, Duration::ZERO, Duration::MAX),
         };
-        let attempts = Attempts::new(may_repeat);
+        let attempts = Attempts::new(may_retry);
         let is_write = matches!(request, PartitionRequest::Produce(_));
         PartitionCall {
             attempts,
             is_write,
-            waits,
+            poll_wait,
             repeats_for,
             until,
-            least: Duration::ZERO,
-            began: Instant::ORIGIN,
+            remaining_min: Duration::ZERO,
+            attempt_started_at: Instant::ORIGIN,
         }
     }
 
@@ -93,13 +93,13 @@ impl PartitionCall {
     ///
     /// Returns the final error of the request if too little time remains before its deadline.
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
-        let left = self.until.saturating_since(now);
-        if left <= self.least {
+        let remaining = self.until.saturating_since(now);
+        if remaining <= self.remaining_min {
             return Err(self.timed_out(self.attempts.reason()));
         }
-        self.least = LEAST;
-        self.began = now;
-        Ok(left.min(ATTEMPT + self.waits))
+        self.remaining_min = RETRY_TIME_MIN;
+        self.attempt_started_at = now;
+        Ok(remaining.min(ATTEMPT_TIMEOUT + self.poll_wait))
     }
 
     /// Returns the outcome at the deadline.
@@ -137,7 +137,7 @@ impl PartitionCall {
     /// Returns the outcome after a final error of the client, such as a refused certificate.
     #[cfg(feature = "quic-base")]
     pub(crate) fn failed(&self, error: ClientError) -> Unanswered {
-        self.over(Unanswered::Failed(error.into()))
+        self.final_error(Unanswered::Failed(error.into()))
     }
 
     /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.
@@ -148,7 +148,7 @@ impl PartitionCall {
             self.attempts.failed(error.to_string(), false);
             return None;
         }
-        Some(self.over(Unanswered::Failed(error)))
+        Some(self.final_error(Unanswered::Failed(error)))
     }
 
     /// Handles the outcome of an attempt at `address`.
@@ -160,51 +160,51 @@ impl PartitionCall {
         outcome: Result<Reply, Failure>,
     ) -> Option<Result<Answer, Unanswered>> {
         let failed = |error: ClientError| Unanswered::Failed(error.into());
-        let (why, may_have_happened) = match outcome {
+        let (reason, may_have_happened) = match outcome {
             Ok(Reply::Told(Ok(answer))) => return Some(Ok(answer)),
             Ok(Reply::Told(Err(PartitionRequestError::Denied(reason)))) => {
-                return Some(Err(self.over(failed(Rejection::Denied(reason).into()))));
+                return Some(Err(self.final_error(failed(Rejection::Denied(reason).into()))));
             }
             Ok(Reply::Told(Err(error))) => match may_have_written(&error) {
                 Some(may_have_written) => (error.to_string(), may_have_written),
-                None => return Some(Err(self.over(Unanswered::Refused(error)))),
+                None => return Some(Err(self.final_error(Unanswered::Refused(error)))),
             },
             Ok(Reply::Rejected(rejection @ (Rejection::NotFormed | Rejection::Halted | Rejection::Busy))) => {
                 (rejection.to_string(), false)
             }
-            Ok(Reply::Rejected(rejection)) => return Some(Err(self.over(failed(rejection.into())))),
+            Ok(Reply::Rejected(rejection)) => return Some(Err(self.final_error(failed(rejection.into())))),
             Ok(Reply::Unknown) => ("the node had no memory for the response".to_owned(), true),
-            Ok(other) => return Some(Err(self.over(failed(ClientError::unexpected(&other))))),
-            Err(Failure::NotSent(why)) => (why, false),
-            Err(Failure::Refused(why)) => {
-                let refusal = self.attempts.refusal.insert(super::call::reason_at(address, &why));
+            Ok(other) => return Some(Err(self.final_error(failed(ClientError::unexpected(&other))))),
+            Err(Failure::NotSent(reason)) => (reason, false),
+            Err(Failure::Refused(reason)) => {
+                let refusal = self.attempts.refusal.insert(super::call::reason_at(address, &reason));
                 let error = ClientError::refused(refusal);
                 // Otherwise the fault may be the leader's own, and another one takes over.
                 if error.denial() == Some(DenialKind::Revoked) {
-                    return Some(Err(self.over(failed(error))));
+                    return Some(Err(self.final_error(failed(error))));
                 }
-                (why, false)
+                (reason, false)
             }
-            Err(Failure::Lost(why)) => (why, true),
+            Err(Failure::Lost(reason)) => (reason, true),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {
                 let length = to_u64(length);
                 let limit = to_u64(REQUEST_BYTES_MAX);
                 let error = PartitionRequestError::TooLarge { length, limit };
-                return Some(Err(self.over(Unanswered::Refused(error))));
+                return Some(Err(self.final_error(Unanswered::Refused(error))));
             }
         };
         if may_have_happened && !self.attempts.may_have_happened {
-            self.until = self.until.min(self.began + self.repeats_for);
+            self.until = self.until.min(self.attempt_started_at + self.repeats_for);
         }
-        let continues = self.attempts.failed(super::call::reason_at(address, &why), may_have_happened);
-        (!continues).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
+        let may_retry = self.attempts.failed(super::call::reason_at(address, &reason), may_have_happened);
+        (!may_retry).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
     }
 
     /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried
     /// out.
-    fn over(&self, unanswered: Unanswered) -> Unanswered {
-        let why = match &unanswered {
+    fn final_error(&self, unanswered: Unanswered) -> Unanswered {
+        let reason = match &unanswered {
             Unanswered::Refused(error) => error.to_string(),
             // Its own text says that nothing was changed.
             Unanswered::Failed(PartitionError::Client(ClientError::Closed)) => {
@@ -213,7 +213,11 @@ impl PartitionCall {
             Unanswered::Failed(error) => error.to_string(),
             Unanswered::TooLate(_) | Unanswered::Unknown(_) => return unanswered,
         };
-        if self.attempts.may_have_happened && self.is_write { Unanswered::Unknown(why) } else { unanswered }
+        if self.attempts.may_have_happened && self.is_write {
+            Unanswered::Unknown(reason)
+        } else {
+            unanswered
+        }
     }
 }
 
@@ -335,7 +339,7 @@ mod tests {
     #[test]
     fn possibly_written_batch_is_retried_only_if_idempotent_and_for_a_limited_time() {
         let mut call = batch(Some(Stamp { producer: ProducerId::new(1), sequence: 0 }));
-        assert_eq!(call.begin(at(1000)), Ok(ATTEMPT));
+        assert_eq!(call.begin(at(1000)), Ok(ATTEMPT_TIMEOUT));
         assert_eq!(answered(&mut call, PartitionRequestError::Deposed), None);
         assert_eq!(
             call.begin(at(5000)),

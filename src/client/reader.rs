@@ -150,7 +150,7 @@ impl Reader {
     /// Returns the next request, for up to `bytes` of records. Send it with the leader epoch of its route.
     #[must_use]
     pub fn request(&self, bytes: u32, wait: Duration) -> PartitionRequest {
-        let from = match self.asks_from() {
+        let from = match self.fetch_offset() {
             Some(from) => from,
             None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
             None => return PartitionRequest::Consume(Consume::FINDS_START),
@@ -161,10 +161,10 @@ impl Reader {
 
     /// Returns the offset of the next record to return, if it is known.
     pub(crate) fn offset(&self) -> Option<Offset> {
-        self.position.as_ref().map(RecordPosition::offset).or_else(|| self.asks_from())
+        self.position.as_ref().map(RecordPosition::offset).or_else(|| self.fetch_offset())
     }
 
-    fn asks_from(&self) -> Option<Offset> {
+    fn fetch_offset(&self) -> Option<Offset> {
         let Some(position) = &self.position else {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
         };
@@ -208,7 +208,12 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        if self.position.as_ref().and_then(RecordPosition::cluster).is_some_and(|own| Some(own) != cluster) {
+        if self
+            .position
+            .as_ref()
+            .and_then(RecordPosition::cluster)
+            .is_some_and(|expected| Some(expected) != cluster)
+        {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
         let step = self.compare(partition, epoch, answer);
@@ -224,12 +229,13 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let Some(from) = self.asks_from() else { return self.begin(partition, epoch, answer) };
+        let Some(from) = self.fetch_offset() else { return self.begin(partition, epoch, answer) };
         let position = self.position.get_or_insert_with(|| RecordPosition::new(partition, from)).clone();
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
-        if matches!(self.check, Check::Checked(of) | Check::Search { epoch: of, .. } if of != epoch) {
+        if matches!(self.check, Check::Checked(checked_epoch) | Check::Search { epoch: checked_epoch, .. } if checked_epoch != epoch)
+        {
             self.check = Check::Unchecked;
             return ReaderStep::Again;
         }

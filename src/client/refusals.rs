@@ -14,7 +14,7 @@ use crate::node::Rejection;
 enum Verdict {
     Accepts,
     Refuses,
-    Unreached,
+    Unreachable,
     OutOfService,
 }
 
@@ -22,7 +22,7 @@ enum Verdict {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals {
     verdicts: SortedMap<PeerName, Verdict>,
-    last: Option<ClientError>,
+    last_error: Option<ClientError>,
     /// Number of refused attempts.
     attempts: usize,
     /// Number of addresses that the client knows.
@@ -34,7 +34,7 @@ pub(super) struct Refusals {
 impl Refusals {
     pub(super) fn refused(&mut self, address: &PeerName, error: ClientError, nodes: &Nodes) {
         self.record(address, Verdict::Refuses, nodes);
-        self.last = Some(error);
+        self.last_error = Some(error);
         self.attempts += 1;
     }
 
@@ -53,22 +53,23 @@ impl Refusals {
         self.is_majority = nodes.are_most(|address| self.verdicts.get(address) == Some(&Verdict::Refuses));
     }
 
-    pub(super) fn unreached(&mut self, address: &PeerName) {
-        self.verdicts.entry(address.clone()).or_insert(Verdict::Unreached);
+    pub(super) fn record_unreachable(&mut self, address: &PeerName) {
+        self.verdicts.entry(address.clone()).or_insert(Verdict::Unreachable);
     }
 
     /// Returns the error of the request if it ends now, and is denied.
     pub(super) fn denial(&self) -> Option<&ClientError> {
         let is_undisputed = |error: &ClientError| {
             error.denial() == Some(DenialKind::Revoked)
-                && self.verdicts.values().all(|it| *it != Verdict::Accepts)
+                && self.verdicts.values().all(|verdict| *verdict != Verdict::Accepts)
         };
-        self.last.as_ref().filter(|error| self.is_majority || is_undisputed(error))
+        self.last_error.as_ref().filter(|error| self.is_majority || is_undisputed(error))
     }
 
     /// Iterates over the nodes that refuse like most others, and so have no fault.
-    pub(super) fn blameless(&self) -> impl Iterator<Item = &PeerName> {
-        let refusing = self.verdicts.iter().filter(|(_, it)| self.is_majority && **it == Verdict::Refuses);
+    pub(super) fn refusing_with_majority(&self) -> impl Iterator<Item = &PeerName> {
+        let refusing =
+            self.verdicts.iter().filter(|(_, verdict)| self.is_majority && **verdict == Verdict::Refuses);
         refusing.map(|(address, _)| address)
     }
 

@@ -38,13 +38,13 @@ use crate::node::Reply;
 pub struct Numbers {
     session: LogIndex,
     next: u64,
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     /// Highest number that was answered.
     answered: u64,
     /// Length of the longest answer so far, in bytes.
     answer_bytes: usize,
     /// Number that must be answered before the next one is assigned.
-    last: Option<u64>,
+    pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
     has_ended: bool,
     /// Each command that is answered renews the session.
@@ -63,10 +63,10 @@ impl Numbers {
         Numbers {
             session,
             next: 1,
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             answered: 0,
             answer_bytes: 0,
-            last: None,
+            pending_retry: None,
             has_ended: false,
             time,
         }
@@ -85,12 +85,12 @@ impl Numbers {
             return Err(ClientError::SessionExpired);
         }
         let number = self.next;
-        if self.last.is_some() || number - self.oldest() >= self.span() {
+        if self.pending_retry.is_some() || number - self.oldest() >= self.window() {
             return Ok(None);
         }
         self.next += 1;
-        self.under_way.insert(number);
-        self.last = is_again.then_some(number);
+        self.in_flight.insert(number);
+        self.pending_retry = is_again.then_some(number);
         Ok(Some(number))
     }
 
@@ -126,7 +126,7 @@ impl Numbers {
         if reply != Reply::Expired {
             return Ok(Some(reply));
         }
-        if number == Numbers::RENEWAL || self.last == Some(number) {
+        if number == Numbers::RENEWAL || self.pending_retry == Some(number) {
             self.finish();
             return Err(ClientError::SessionExpired);
         }
@@ -144,8 +144,8 @@ impl Numbers {
 
     /// Releases a number, whatever the outcome of its command. An unanswered command may still reach a node.
     pub fn end(&mut self, number: u64) {
-        self.under_way.remove(&number);
-        self.last.take_if(|last| *last == number);
+        self.in_flight.remove(&number);
+        self.pending_retry.take_if(|last| *last == number);
     }
 
     /// Records that the session has ended, or will.
@@ -168,7 +168,7 @@ impl Numbers {
 
     /// Returns whether the session has ended, and no command waits for an answer.
     pub(super) fn has_ended(&self) -> bool {
-        self.has_ended && self.under_way.is_empty()
+        self.has_ended && self.in_flight.is_empty()
     }
 
     /// Returns when the session must be renewed, and until when it is certainly alive.
@@ -185,11 +185,11 @@ impl Numbers {
     /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket
     /// was executed, none with a lower number ever is.
     pub(super) fn oldest(&self) -> u64 {
-        self.under_way.first().copied().unwrap_or(self.next)
+        self.in_flight.first().copied().unwrap_or(self.next)
     }
 
     /// Returns how many answers the session remembers if none is longer than the longest so far.
-    fn span(&self) -> u64 {
+    fn window(&self) -> u64 {
         let fit = ANSWER_BYTES_MAX / self.answer_bytes.max(1);
         to_u64(fit.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX)))
     }

@@ -14,14 +14,14 @@ use crate::partition::replicas::io::{Answer, PartitionRequestError};
 #[doc(alias = "ProducerSequence")]
 pub struct Stamps {
     next: Stamp,
-    ids: Stream,
+    id_rng: Stream,
 }
 
 impl Stamps {
     /// Starts at sequence number 0 with a unique producer ID. Later IDs are drawn from `ids`.
     #[must_use]
     pub fn new(producer: ProducerId, ids: Stream) -> Stamps {
-        Stamps { next: Stamp { producer, sequence: 0 }, ids }
+        Stamps { next: Stamp { producer, sequence: 0 }, id_rng: ids }
     }
 
     /// Returns the producer ID and sequence number for the next batch.
@@ -41,7 +41,7 @@ impl Stamps {
             // Earlier batches are lost, or this one may still arrive.
             Ok(Answer::Consumed { .. } | Answer::Offsets { .. })
             | Err(Unanswered::Refused(_) | Unanswered::Unknown(_)) => {
-                self.next = Stamp { producer: ProducerId::new(self.ids.draw()), sequence: 0 };
+                self.next = Stamp { producer: ProducerId::new(self.id_rng.draw()), sequence: 0 };
             }
         }
     }

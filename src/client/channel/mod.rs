@@ -43,7 +43,7 @@ const IDLE_WAIT: Duration = Duration::from_secs(5);
 /// The same for an exchange with batches. Its reply opens the window, even if a partition cannot commit.
 const WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Delay of the next poll after a failure.
-const PAUSE: Duration = Duration::from_millis(30);
+const POLL_BACKOFF: Duration = Duration::from_millis(30);
 /// Maximum number of exchanges of a producer in flight.
 const WRITES_MAX: usize = 64;
 /// Maximum window of a consumer: these bytes, and those of this many bytes per millisecond during a round trip. A larger one would
@@ -58,16 +58,16 @@ pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
 pub(crate) struct Channel {
     direction: Direction,
     session: u64,
-    sessions: Stream,
+    session_rng: Stream,
     /// The node's mailbox for this session, once it has replied.
     mailbox: Option<MailboxId>,
     /// Last tag of a question, or number of an exchange.
-    last: u64,
+    last_number: u64,
     /// Questions that are not sent yet, and their places by their tags.
     queued: FairQueue<PartitionId, Queued>,
     turns: SortedMap<u64, Turn>,
     /// Questions that were sent and have no answer.
-    open: SortedMap<u64, Open>,
+    open: SortedMap<u64, OpenQuestion>,
     /// Number of the urgent ones among them.
     urgent: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
@@ -78,7 +78,7 @@ pub(crate) struct Channel {
     replied_bytes: usize,
     /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
     is_behind: bool,
-    polls_at: Instant,
+    next_poll_at: Instant,
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
@@ -96,7 +96,7 @@ impl Queued {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenQuestion {
     call: u64,
     is_urgent: bool,
     backlog: usize,
@@ -109,17 +109,17 @@ struct Call {
     bytes: usize,
     grant: usize,
     has_questions: bool,
-    began: Instant,
+    sent_at: Instant,
 }
 
 impl Channel {
-    pub(crate) fn new(direction: Direction, mut sessions: Stream) -> Channel {
+    pub(crate) fn new(direction: Direction, mut session_rng: Stream) -> Channel {
         Channel {
             direction,
-            session: sessions.draw(),
-            sessions,
+            session: session_rng.draw(),
+            session_rng,
             mailbox: None,
-            last: 0,
+            last_number: 0,
             queued: FairQueue::default(),
             turns: SortedMap::new(),
             open: SortedMap::new(),
@@ -129,18 +129,19 @@ impl Channel {
             window: Window::default(),
             replied_bytes: 0,
             is_behind: false,
-            polls_at: Instant::ORIGIN,
+            next_poll_at: Instant::ORIGIN,
             outcomes: VecDeque::new(),
         }
     }
 
     /// Queues a question, and returns its tag. One that appends a batch gets its records from `payload`.
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
-        self.last += 1;
+        self.last_number += 1;
         self.backlog += addressed.question.backlog();
-        let queued = Queued { tag: self.last, addressed, payload };
-        self.turns.insert(self.last, self.queued.push(queued.addressed.partition, queued.bytes(), queued));
-        self.last
+        let queued = Queued { tag: self.last_number, addressed, payload };
+        self.turns
+            .insert(self.last_number, self.queued.push(queued.addressed.partition, queued.bytes(), queued));
+        self.last_number
     }
 
     /// Returns whether a question waits to be sent.
@@ -195,26 +196,26 @@ impl Channel {
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let limit = self.limit();
-        let piece = self.limit().div_ceil(PIECES);
+        let chunk_bytes = self.limit().div_ceil(PIECES);
         let current = self.calls.values().filter(|call| call.session == self.session);
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
-        let (has_room, wanted) = match self.direction {
+        let (has_capacity, polls_wanted) = match self.direction {
             Direction::Write => (calls < WRITES_MAX && bytes < limit, 1),
             Direction::Read => (
-                calls < (limit / piece.max(self.replied_bytes)).max(2),
+                calls < (limit / chunk_bytes.max(self.replied_bytes)).max(2),
                 if self.is_behind { self.open.len() } else { self.urgent.max(1) },
             ),
         };
-        let polls = !self.open.is_empty() && calls < wanted && self.polls_at <= now;
-        if !has_room || (self.queued.is_empty() && !polls) {
+        let is_poll_due = !self.open.is_empty() && calls < polls_wanted && self.next_poll_at <= now;
+        if !has_capacity || (self.queued.is_empty() && !is_poll_due) {
             return None;
         }
-        self.last += 1;
-        let call = self.last;
+        self.last_number += 1;
+        let call = self.last_number;
         let mut questions = Vec::new();
         let mut bytes = 0;
         while questions.len() < questions_max()
-            && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= piece)
+            && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= chunk_bytes)
         {
             bytes += next.bytes();
             let Queued { tag, mut addressed, payload } = next;
@@ -225,15 +226,15 @@ impl Channel {
             let backlog = addressed.question.backlog();
             self.urgent += usize::from(is_urgent);
             self.turns.remove(&tag);
-            self.open.insert(tag, Open { call, is_urgent, backlog });
+            self.open.insert(tag, OpenQuestion { call, is_urgent, backlog });
             questions.push((tag, addressed));
         }
-        let has_batch = questions.iter().any(|(_, it)| it.question.produce().is_some());
+        let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
         let session = self.session;
         let has_questions = !questions.is_empty();
-        self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
+        self.calls.insert(call, Call { session, bytes, grant: chunk_bytes, has_questions, sent_at: now });
         let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
-        let exchange = Exchange { session, bytes: saturating_u32(piece), wait, questions };
+        let exchange = Exchange { session, bytes: saturating_u32(chunk_bytes), wait, questions };
         Some((call, Request::of_exchange(self.direction, &exchange)))
     }
 
@@ -243,7 +244,7 @@ impl Channel {
             return;
         };
         let failure = match outcome.map(|reply| reply.exchanged().ok_or(reply)) {
-            Ok(Ok(exchanged)) => return self.take_answers(now, &call, exchanged),
+            Ok(Ok(exchanged)) => return self.handle_answers(now, &call, exchanged),
             Ok(Err(rejected @ Reply::Rejected(_))) => Ok(rejected),
             Ok(Err(Reply::Unknown)) => {
                 Err(Failure::Lost("the node had no memory for the response".to_owned()))
@@ -252,30 +253,30 @@ impl Channel {
             Ok(Err(_)) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
             Err(failure) => Err(failure),
         };
-        self.polls_at = now + PAUSE;
+        self.next_poll_at = now + POLL_BACKOFF;
         let is_busy = failure == Ok(Reply::Rejected(Rejection::Busy));
         let keeps_session = is_busy || (call.has_questions && !matches!(failure, Err(Failure::Lost(_))));
-        let own = self.open.iter().filter(|(_, open)| open.call == number).map(|(tag, _)| *tag);
-        for tag in own.collect::<Vec<u64>>() {
+        let tags = self.open.iter().filter(|(_, open)| open.call == number).map(|(tag, _)| *tag);
+        for tag in tags.collect::<Vec<u64>>() {
             self.close(tag);
             self.outcomes.push_back((tag, (None, failure.clone())));
         }
         if !keeps_session {
             self.reset(match failure {
-                Err(Failure::Lost(why) | Failure::NotSent(why) | Failure::Refused(why)) => why,
+                Err(Failure::Lost(reason) | Failure::NotSent(reason) | Failure::Refused(reason)) => reason,
                 Ok(Reply::Rejected(rejection)) => rejection.to_string(),
                 Ok(_) | Err(Failure::TooLarge(_)) => "the exchange has failed".to_owned(),
             });
         }
     }
 
-    fn take_answers(
+    fn handle_answers(
         &mut self,
         now: Instant,
         call: &Call,
         Exchanged { cluster, mailbox, answers }: Exchanged,
     ) {
-        self.window.note_round_trip(now.saturating_since(call.began));
+        self.window.note_round_trip(now.saturating_since(call.sent_at));
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
         if bytes > 0 {
@@ -297,12 +298,12 @@ impl Channel {
     }
 
     /// Fails all open questions, whose answers may be lost, and begins a new session.
-    fn reset(&mut self, why: String) {
+    fn reset(&mut self, reason: String) {
         while let Some(tag) = self.open.keys().next().copied() {
             self.close(tag);
-            self.outcomes.push_back((tag, (None, Err(Failure::Lost(why.clone())))));
+            self.outcomes.push_back((tag, (None, Err(Failure::Lost(reason.clone())))));
         }
-        self.session = self.sessions.draw();
+        self.session = self.session_rng.draw();
         self.mailbox = None;
     }
 
@@ -313,7 +314,7 @@ impl Channel {
 
     /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        Some(self.polls_at).filter(|at| now < *at && !self.open.is_empty())
+        Some(self.next_poll_at).filter(|at| now < *at && !self.open.is_empty())
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Deliveries {
     /// Records that wait for the application. Partitions take turns.
     ready: VecDeque<Run>,
     /// The unfinished records that the application has taken.
-    in_work: Option<Run>,
+    in_progress: Option<Run>,
     /// Whether the application has finished or committed only a part of them. It then gets the rest again.
     is_partial: bool,
 }
@@ -40,7 +40,7 @@ struct Run {
 }
 
 impl Run {
-    fn number(&self) -> u32 {
+    fn partition_number(&self) -> u32 {
         self.position.partition().number
     }
 
@@ -57,41 +57,44 @@ impl Deliveries {
 
     /// Queues the rest of a partly finished piece before all other records, if its partition `is_wanted`.
     pub(super) fn put_back(&mut self, is_wanted: impl Fn(u32) -> bool) {
-        if let Some(rest) = self.in_work.take_if(|_| self.is_partial)
+        if let Some(rest) = self.in_progress.take_if(|_| self.is_partial)
             && !rest.records.is_empty()
-            && is_wanted(rest.number())
+            && is_wanted(rest.partition_number())
         {
             self.ready.push_front(rest);
         }
     }
 
-    /// Returns up to `most` records, and whether their reader may continue.
-    pub(super) fn take(&mut self, most: usize) -> Option<(GroupRecords, bool)> {
-        let mut run = self.ready.pop_front_if(|_| self.in_work.is_none())?;
-        let records: Vec<Consumed> = run.records.drain(..run.records.len().min(most.max(1))).collect();
+    /// Returns up to `records_max` records, and whether their reader may continue.
+    pub(super) fn take(&mut self, records_max: usize) -> Option<(GroupRecords, bool)> {
+        let mut run = self.ready.pop_front_if(|_| self.in_progress.is_none())?;
+        let records: Vec<Consumed> = run.records.drain(..run.records.len().min(records_max.max(1))).collect();
         let position = run.start();
         let token = run.token;
-        let continues = run.blocks_reader && run.records.is_empty();
+        let may_read_on = run.blocks_reader && run.records.is_empty();
         match (run.records.is_empty(), run.blocks_reader) {
             (true, _) => {}
             (false, true) => self.ready.push_back(run),
             (false, false) => self.ready.push_front(run),
         }
-        let copy =
+        let taken =
             Run { records: records.clone().into(), position: position.clone(), token, blocks_reader: false };
-        self.in_work = Some(copy);
+        self.in_progress = Some(taken);
         self.is_partial = false;
-        Some((GroupRecords { records, position, token }, continues))
+        Some((GroupRecords { records, position, token }, may_read_on))
     }
 
     /// Returns the position after the taken records.
-    pub(super) fn in_work(&self) -> Option<&RecordPosition> {
-        self.in_work.as_ref().map(|run| &run.position)
+    pub(super) fn in_progress(&self) -> Option<&RecordPosition> {
+        self.in_progress.as_ref().map(|run| &run.position)
     }
 
     /// Returns the partition of the taken records, unless the application has finished all of them one by one.
-    pub(super) fn busy(&self) -> Option<u32> {
-        self.in_work.as_ref().filter(|run| !self.is_partial || !run.records.is_empty()).map(Run::number)
+    pub(super) fn busy_partition(&self) -> Option<u32> {
+        self.in_progress
+            .as_ref()
+            .filter(|run| !self.is_partial || !run.records.is_empty())
+            .map(Run::partition_number)
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -100,15 +103,17 @@ impl Deliveries {
 
     /// Returns the position before the taken record at `offset`, but not before a finished one.
     pub(super) fn split_at(&mut self, offset: Offset) -> Option<RecordPosition> {
-        let run = self.in_work.as_ref()?;
+        let run = self.in_progress.as_ref()?;
         self.is_partial = true;
         Some(run.position.before(offset.max(run.start().offset())))
     }
 
     /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
-        let run = self.in_work.as_mut().or(self.ready.front_mut().filter(|run| !run.blocks_reader));
-        let Some(run) = run.filter(|run| run.number() == position.partition().number) else { return false };
+        let run = self.in_progress.as_mut().or(self.ready.front_mut().filter(|run| !run.blocks_reader));
+        let Some(run) = run.filter(|run| run.partition_number() == position.partition().number) else {
+            return false;
+        };
         let count = run.records.partition_point(|record| record.offset < position.offset());
         run.records.drain(..count);
         self.ready.pop_front_if(|run| run.records.is_empty());
@@ -117,16 +122,16 @@ impl Deliveries {
 
     /// Ends the work on the taken records. Returns the position after them, unless it is finished or committed already.
     pub(super) fn finish(&mut self) -> Option<RecordPosition> {
-        self.in_work.take().filter(|run| !run.records.is_empty()).map(|run| run.position)
+        self.in_progress.take().filter(|run| !run.records.is_empty()).map(|run| run.position)
     }
 
     /// Drops the waiting records of the partitions that are not wanted.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(u32) -> bool) {
-        self.ready.retain(|run| is_wanted(run.number()));
+        self.ready.retain(|run| is_wanted(run.partition_number()));
     }
 
     /// Forgets the taken records if they belong to this partition.
-    pub(super) fn give_up(&mut self, number: u32) {
-        self.in_work.take_if(|run| run.number() == number);
+    pub(super) fn release(&mut self, number: u32) {
+        self.in_progress.take_if(|run| run.partition_number() == number);
     }
 }

@@ -158,13 +158,13 @@ pub enum GroupOutput {
 #[derive(Clone, Debug)]
 pub struct Group {
     keys: GroupKeys,
-    own: Bytes,
+    member_key: Bytes,
     settings: GroupSettings,
     now: Instant,
     partitions: u32,
-    /// All members with the index at which they joined, as of the index `seen`.
+    /// All members with the index at which they joined, as of the index `watched_until`.
     members: SortedMap<Bytes, (LogIndex, GroupMember)>,
-    seen: LogIndex,
+    watched_until: LogIndex,
     watch: Watch,
     share: Option<Rebalance>,
     owned: SortedMap<u32, Owned>,
@@ -179,7 +179,7 @@ pub struct Group {
     /// Partition at which a commit continues that needs several transactions.
     commit_from: u32,
     /// Commit that the application waits for, with the position after its records.
-    ordered: Option<(Transaction, Option<RecordPosition>)>,
+    requested_commit: Option<(Transaction, Option<RecordPosition>)>,
     is_leaving: bool,
     step: Step,
     outputs: VecDeque<GroupOutput>,
@@ -206,7 +206,7 @@ enum Step {
     ReadingPositions(Vec<u32>),
     /// With the keys of the positions that were read before, and the earlier pages of members.
     ReadingMembers(Vec<(u32, Option<Entry>)>, Option<Page>),
-    Taking(Vec<(u32, Option<RecordPosition>)>),
+    Acquiring(Vec<(u32, Option<RecordPosition>)>),
     /// Any transaction of which only the success matters.
     Writing,
     /// With the number of the application's operations, and the positions that are written with them.
@@ -226,13 +226,13 @@ impl Group {
         now: Instant,
     ) -> Group {
         let mut group = Group {
-            own: keys.member(session),
+            member_key: keys.member(session),
             keys,
             settings,
             now,
             partitions,
             members: SortedMap::new(),
-            seen: LogIndex::default(),
+            watched_until: LogIndex::default(),
             watch: Watch::NeedsScan,
             share: None,
             owned: SortedMap::new(),
@@ -242,12 +242,12 @@ impl Group {
             commit_at: now,
             is_storing: false,
             commit_from: 0,
-            ordered: None,
+            requested_commit: None,
             is_leaving: false,
             step: Step::Writing,
             outputs: VecDeque::new(),
         };
-        group.outputs.push_back(GroupOutput::Transact(Transaction::new().then(group.announce([]))));
+        group.outputs.push_back(GroupOutput::Transact(Transaction::new().then(group.write_member_key([]))));
         group
     }
 
@@ -263,15 +263,16 @@ impl Group {
         if self.is_committing() {
             return None;
         }
-        let (next, continues) = self.deliveries.take(records)?;
-        self.outputs.extend(continues.then_some(GroupOutput::Continue(next.position.partition().number)));
+        let (next, may_read_on) = self.deliveries.take(records)?;
+        self.outputs.extend(may_read_on.then_some(GroupOutput::Continue(next.position.partition().number)));
         Some(next)
     }
 
     /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
     pub fn finish_before(&mut self, now: Instant, offset: Offset) {
         self.now = now;
-        if let Some(position) = self.deliveries.split_at(offset).filter(|it| self.deliveries.drop_before(it))
+        if let Some(position) =
+            self.deliveries.split_at(offset).filter(|position| self.deliveries.drop_before(position))
         {
             self.finish(position);
         }
@@ -280,7 +281,7 @@ impl Group {
 
     /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
     pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
-        self.ordered = Some((changes, self.deliveries.split_at(offset)));
+        self.requested_commit = Some((changes, self.deliveries.split_at(offset)));
         self.handle_timeout(now);
     }
 
@@ -309,13 +310,13 @@ impl Group {
     /// Returns whether the application has taken unfinished records of a partition that the member still owns.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.deliveries.in_work().is_some()
+        self.deliveries.in_progress().is_some()
     }
 
     /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
     #[must_use]
     pub fn is_committing(&self) -> bool {
-        self.ordered.is_some() || matches!(self.step, Step::Committing(..))
+        self.requested_commit.is_some() || matches!(self.step, Step::Committing(..))
     }
 
     /// Returns whether the member owns its full share of partitions, and has reached the end of each.
@@ -341,11 +342,11 @@ impl Group {
             GroupInput::Scanned(page) => self.on_page(page)?,
             GroupInput::Watched(None) => self.watch = Watch::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
-                let seen = self.seen;
-                for change in changes.into_iter().filter(|change| seen < change.at) {
-                    self.note_member(change.key, change.after)?;
+                let watched_until = self.watched_until;
+                for change in changes.into_iter().filter(|change| watched_until < change.at) {
+                    self.update_member(change.key, change.after)?;
                 }
-                self.seen = seen.max(until);
+                self.watched_until = watched_until.max(until);
                 self.watch = Watch::Idle;
             }
             GroupInput::Transacted(done) => self.on_transacted(done)?,
@@ -364,7 +365,9 @@ impl Group {
                     self.finish(position);
                 }
             }
-            GroupInput::Commit(changes) => self.ordered = Some((changes, self.deliveries.in_work().cloned())),
+            GroupInput::Commit(changes) => {
+                self.requested_commit = Some((changes, self.deliveries.in_progress().cloned()))
+            }
             GroupInput::Leave => {
                 self.is_leaving = true;
                 self.deliveries.retain(|_| false);
@@ -380,7 +383,7 @@ impl Group {
         self.finished.insert(position.partition().number, position);
     }
 
-    fn note_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
+    fn update_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
         self.share = None;
         match entry {
             Some(entry) => self.members.insert(key, (entry.created, self.keys.decode_member(&entry.value)?)),
@@ -406,37 +409,38 @@ impl Group {
                 self.scan(self.keys.members().starting_at(next), Step::ReadingMembers(read, Some(page)));
                 return Ok(());
             }
-            if self.seen <= page.at {
+            if self.watched_until <= page.at {
                 self.members = SortedMap::new();
-                self.seen = page.at;
+                self.watched_until = page.at;
                 self.share = None;
-                page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
+                page.entries.into_iter().try_for_each(|(key, entry)| self.update_member(key, Some(entry)))?;
             }
             if self.watch == Watch::NeedsScan {
                 self.watch = Watch::Idle;
             }
-            self.take_free(read)?;
+            self.acquire_free(read)?;
         }
         Ok(())
     }
 
     /// Takes those partitions that still have no owner, now that the members were read after their positions.
-    fn take_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
-        let free = &self.plan()?.free;
+    fn acquire_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
+        let free = &self.update_share()?.free;
         read.retain(|(number, _)| free.binary_search(number).is_ok());
         if read.is_empty() {
             return Ok(());
         }
-        let mut transaction = Transaction::new().then(self.announce(read.iter().map(|(number, _)| *number)));
-        let mut taken = Vec::new();
+        let mut transaction =
+            Transaction::new().then(self.write_member_key(read.iter().map(|(number, _)| *number)));
+        let mut acquired = Vec::new();
         for (number, entry) in read {
             let key = self.keys.position(number);
             let is_unchanged = entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
             let value = entry.map(|entry| entry.value).unwrap_or_default();
-            taken.push((number, self.keys.decode_position(&value)?));
+            acquired.push((number, self.keys.decode_position(&value)?));
             transaction = transaction.when(key.clone(), is_unchanged).then(Operation::put(key, value));
         }
-        self.transact(transaction, Step::Taking(taken));
+        self.transact(transaction, Step::Acquiring(acquired));
         Ok(())
     }
 
@@ -446,9 +450,9 @@ impl Group {
         }
         self.is_storing = false;
         match core::mem::replace(&mut self.step, Step::Idle) {
-            Step::Taking(taken) if done.is_met => {
+            Step::Acquiring(acquired) if done.is_met => {
                 self.share = None;
-                for (number, position) in taken {
+                for (number, position) in acquired {
                     self.owned.insert(number, Owned { token: done.at, is_at_end: false });
                     self.outputs.push_back(GroupOutput::Start { number, token: done.at, position });
                 }
@@ -465,7 +469,7 @@ impl Group {
             Step::Idle
             | Step::ReadingPositions(_)
             | Step::ReadingMembers(..)
-            | Step::Taking(_)
+            | Step::Acquiring(_)
             | Step::Writing
             | Step::Ended => {}
         }
@@ -473,9 +477,9 @@ impl Group {
     }
 
     /// Returns the share of this member, and stops reading what is beyond it.
-    fn plan(&mut self) -> Result<&Rebalance, ClientError> {
+    fn update_share(&mut self) -> Result<&Rebalance, ClientError> {
         if self.share.is_none() {
-            let (joined, own) = self.members.get_mut(&self.own).ok_or(ClientError::LeaseLost)?;
+            let (joined, own) = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
             // The watch may lag behind the transactions of this member.
             own.partitions = self.owned.keys().copied().collect();
             let joined = *joined;
@@ -505,23 +509,25 @@ impl Group {
                 self.scan(self.keys.members(), Step::ReadingMembers(Vec::new(), None));
                 return Ok(());
             }
-            Watch::Idle => self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.seen)),
+            Watch::Idle => {
+                self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.watched_until))
+            }
             Watch::Waiting => {}
         }
         self.watch = Watch::Waiting;
-        let free: Vec<u32> = self.plan()?.free.iter().take(positions_max()).copied().collect();
-        let busy = self.deliveries.busy();
-        let done =
+        let free: Vec<u32> = self.update_share()?.free.iter().take(positions_max()).copied().collect();
+        let busy = self.deliveries.busy_partition();
+        let releasable =
             self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
-        let done: Vec<u32> = done.take(positions_max()).map(|(number, _)| *number).collect();
-        if let Some((changes, position)) = self.ordered.take() {
+        let releasable: Vec<u32> = releasable.take(positions_max()).map(|(number, _)| *number).collect();
+        if let Some((changes, position)) = self.requested_commit.take() {
             self.commit_with(changes, position);
-        } else if !done.is_empty() {
-            self.give_up(&done);
+        } else if !releasable.is_empty() {
+            self.release(&releasable);
         } else if !self.finished.is_empty() && (self.commit_at <= self.now || self.is_leaving) {
             self.commit_finished(None);
         } else if self.is_leaving {
-            self.transact(Transaction::new().then(Operation::delete(self.own.clone())), Step::Leaving);
+            self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
         } else if let (Some(first), Some(last)) = (free.first(), free.last()) {
             let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
             self.scan(range, Step::ReadingPositions(free));
@@ -531,14 +537,14 @@ impl Group {
 
     /// Commits the application's changes and the position after its records in one transaction.
     fn commit_with(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
-        let own = position.as_ref().map(|position| position.partition().number);
-        let others = self.finished.iter().filter(|(number, _)| Some(**number) != own);
+        let own_partition = position.as_ref().map(|position| position.partition().number);
+        let others = self.finished.iter().filter(|(number, _)| Some(**number) != own_partition);
         let mut positions: Vec<RecordPosition> =
             others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
         let operations = changes.then.len();
         if !positions.is_empty() && operations + positions.len() > positions_max() {
-            self.ordered = Some((changes, position));
-            return self.commit_finished(own);
+            self.requested_commit = Some((changes, position));
+            return self.commit_finished(own_partition);
         }
         positions.extend(position);
         changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
@@ -561,26 +567,26 @@ impl Group {
         self.transact(Transaction { then, ..Transaction::new() }, Step::Writing);
     }
 
-    fn give_up(&mut self, numbers: &[u32]) {
+    fn release(&mut self, numbers: &[u32]) {
         let mut transaction = Transaction::new();
         for number in numbers {
             self.owned.remove(number);
             self.revoked.remove(number);
-            self.deliveries.give_up(*number);
+            self.deliveries.release(*number);
             transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
         }
         self.share = None;
         self.is_storing = !transaction.then.is_empty();
-        self.transact(transaction.then(self.announce([])), Step::Writing);
+        self.transact(transaction.then(self.write_member_key([])), Step::Writing);
     }
 
     /// Returns the operation that writes the key of this member, with its partitions and `more`.
-    fn announce(&self, more: impl IntoIterator<Item = u32>) -> Operation {
+    fn write_member_key(&self, more: impl IntoIterator<Item = u32>) -> Operation {
         let member = GroupMember {
             name: self.settings.member.clone(),
             partitions: self.partitions().chain(more).collect(),
         };
-        Operation::hold(self.own.clone(), keys::encode(&member))
+        Operation::hold(self.member_key.clone(), keys::encode(&member))
     }
 
     fn scan(&mut self, range: Range, step: Step) {
@@ -590,8 +596,8 @@ impl Group {
 
     /// Executes a transaction, unless this member was removed.
     fn transact(&mut self, transaction: Transaction, step: Step) {
-        let fenced = transaction.when(self.own.clone(), Test::Present);
-        let otherwise = vec![Operation::get(self.own.clone())];
+        let fenced = transaction.when(self.member_key.clone(), Test::Present);
+        let otherwise = vec![Operation::get(self.member_key.clone())];
         self.step = step;
         self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced }));
     }

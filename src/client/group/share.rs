@@ -17,17 +17,17 @@ pub(super) struct Rebalance {
     pub(super) free: Vec<u32>,
 }
 
-/// Returns the share of the member at `place`. `owned` has the partitions of all members, the oldest member first.
-pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], place: usize) -> Rebalance {
-    let all = to_usize(partitions);
-    let count = |place: usize| all / owned.len() + usize::from(place < all % owned.len());
-    let lacks = |place: usize| count(place).saturating_sub(owned[place].range(..partitions).count());
+/// Returns the share of the member at `rank`. `owned` has the partitions of all members, the oldest member first.
+pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], rank: usize) -> Rebalance {
+    let total = to_usize(partitions);
+    let quota = |rank: usize| total / owned.len() + usize::from(rank < total % owned.len());
+    let missing = |rank: usize| quota(rank).saturating_sub(owned[rank].range(..partitions).count());
     let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();
     let free = (0..partitions).filter(|number| !taken.contains(number));
     Rebalance {
-        count: count(place),
-        surplus: owned[place].iter().skip(count(place) - lacks(place)).copied().collect(),
-        free: free.skip((0..place).map(lacks).sum()).take(lacks(place)).collect(),
+        count: quota(rank),
+        surplus: owned[rank].iter().skip(quota(rank) - missing(rank)).copied().collect(),
+        free: free.skip((0..rank).map(missing).sum()).take(missing(rank)).collect(),
     }
 }
 
@@ -38,10 +38,7 @@ mod tests {
     fn changes(partitions: u32, owned: &[&[u32]]) -> Vec<(Vec<u32>, Vec<u32>)> {
         let owned: Vec<BTreeSet<u32>> = owned.iter().map(|own| own.iter().copied().collect()).collect();
         let owned: Vec<_> = owned.iter().collect();
-        (0..owned.len())
-            .map(|place| share(partitions, &owned, place))
-            .map(|it| (it.surplus, it.free))
-            .collect()
+        (0..owned.len()).map(|rank| share(partitions, &owned, rank)).map(|it| (it.surplus, it.free)).collect()
     }
 
     #[test]

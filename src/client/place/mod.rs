@@ -40,7 +40,7 @@ use crate::base::id::LogIndex;
 pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
 /// Suffix of the key of an exclusive lock entry, and its initial value. Clients of 0.1.2 and earlier read only the
 /// value.
-const ALONE: &str = "alone";
+const EXCLUSIVE: &str = "alone";
 /// The same for a participant that shares a lock.
 const SHARED: &str = "shared";
 
@@ -103,33 +103,34 @@ pub enum Rule {
 
 /// What a participant has to wait for.
 enum WaitCondition {
-    Now,
+    Ready,
     /// Until this key is deleted.
-    After(Bytes),
+    KeyDeleted(Bytes),
     /// Until any key of the queue changes.
-    News,
+    AnyChange,
 }
 
 impl Rule {
     fn mode(self) -> &'static str {
-        if self == Rule::Shared { SHARED } else { ALONE }
+        if self == Rule::Shared { SHARED } else { EXCLUSIVE }
     }
 
-    /// Judges the queue, in its order. `own` is the index of the participant.
-    fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> WaitCondition {
-        let waits_unless = |continues: bool| if continues { WaitCondition::Now } else { WaitCondition::News };
+    /// Judges the queue, in its order. `position` is the index of the participant.
+    fn wait_condition(self, entries: &[(Bytes, Entry)], position: usize) -> WaitCondition {
+        let waits_unless =
+            |continues: bool| if continues { WaitCondition::Ready } else { WaitCondition::AnyChange };
         match self {
             // Each waits for the one before, so that a release wakes only one.
-            Rule::First => own
+            Rule::First => position
                 .checked_sub(1)
-                .map_or(WaitCondition::Now, |before| WaitCondition::After(entries[before].0.clone())),
+                .map_or(WaitCondition::Ready, |before| WaitCondition::KeyDeleted(entries[before].0.clone())),
             Rule::Shared => {
-                let alone = entries[..own].iter().rfind(|(key, entry)| !shares(key, entry));
-                alone.map_or(WaitCondition::Now, |(key, _)| WaitCondition::After(key.clone()))
+                let exclusive = entries[..position].iter().rfind(|(key, entry)| !shares(key, entry));
+                exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
             }
-            Rule::Permits(count) => waits_unless(own < count),
+            Rule::Permits(count) => waits_unless(position < count),
             Rule::Participants(count) => waits_unless(entries.len() >= count),
-            Rule::Always => WaitCondition::Now,
+            Rule::Always => WaitCondition::Ready,
         }
     }
 }
@@ -150,7 +151,7 @@ pub struct Place {
     key: Bytes,
     rule: Rule,
     /// Key that says up to which place a barrier was open.
-    opened: Bytes,
+    marker_key: Bytes,
     /// Index of the entry, once it was answered.
     token: Option<LogIndex>,
     /// Last place for which the barrier was open, once it was.
@@ -163,31 +164,31 @@ pub struct Place {
 #[derive(Clone, Debug)]
 enum State {
     /// The queue is read, as it was at an index or as it is.
-    Reads(Scan),
+    Reading(Scan),
     /// Some change lets the participant proceed, or makes it read the queue again.
-    Waits {
+    Waiting {
         watch: WatchPosition,
         reads_again: bool,
     },
     /// Reads for which places the barrier was open. The queue is known up to an index.
-    ReadsOpened(LogIndex),
+    ReadingMarker(LogIndex),
     /// Notes that the barrier was open at this index.
-    Opens(LogIndex),
-    GoesOn,
+    WritingMarker(LogIndex),
+    Proceeding,
     /// The place is removed once all commands below this number have ended.
-    Leaves {
+    Leaving {
         after: u64,
     },
     /// The place is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
-    Departs {
+    Draining {
         /// Part of the queue that may still contain participants of its round.
         rest: kv::Range,
         watch: Option<WatchPosition>,
         waits: bool,
     },
     /// Removes the note that the barrier was open.
-    Clears,
-    Gone,
+    ClearingMarker,
+    Finished,
 }
 
 impl Place {
@@ -197,9 +198,9 @@ impl Place {
         let prefix = queue.prefix(name);
         let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
         let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
-        let state = State::Reads(Scan::of(kv::Range::prefix(prefix.clone())));
-        let opened = Bytes::from(kv::system::queue("opened", name));
-        Place { prefix, key, rule, opened, token: None, last: None, entries: Vec::new(), state }
+        let state = State::Reading(Scan::of(kv::Range::prefix(prefix.clone())));
+        let marker_key = Bytes::from(kv::system::queue("opened", name));
+        Place { prefix, key, rule, marker_key, token: None, last: None, entries: Vec::new(), state }
     }
 
     /// Returns the key of the entry.
@@ -210,7 +211,7 @@ impl Place {
 
     /// Returns the transaction that adds the entry to the queue.
     ///
-    /// Other clients can read `value`. It defaults to the mode of the entry, `alone` or `shared`.
+    /// Other clients can read `value`. It defaults to the mode of the entry, `exclusive` or `shared`.
     #[must_use]
     pub fn entry(&self, value: Option<Bytes>) -> Transaction {
         let value = value.unwrap_or(Bytes::from(self.rule.mode()));
@@ -231,7 +232,7 @@ impl Place {
     /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
     /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
     pub fn leave(&mut self, numbers: &Numbers) {
-        self.state = State::Leaves { after: if self.token.is_some() { 0 } else { numbers.next() } };
+        self.state = State::Leaving { after: if self.token.is_some() { 0 } else { numbers.next() } };
     }
 
     /// Returns the transaction that removes the entry.
@@ -239,7 +240,7 @@ impl Place {
     /// Returns `None` before [`leave`](Place::leave), and while the removal has to wait for an earlier command.
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
-        let State::Leaves { after } = &self.state else { return None };
+        let State::Leaving { after } = &self.state else { return None };
         let removal = || {
             Transaction::new()
                 .then(Operation::get(self.key.clone()))
@@ -259,7 +260,7 @@ impl Place {
     pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
         let rest = kv::Range::prefix(self.prefix.clone());
         self.state =
-            if self.last.is_some() { State::Departs { rest, watch: None, waits } } else { State::Gone };
+            if self.last.is_some() { State::Draining { rest, watch: None, waits } } else { State::Finished };
         let was_there = matches!(
             done.outcomes.first(),
             Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
@@ -274,30 +275,38 @@ impl Place {
     pub fn change(&self) -> Option<Transaction> {
         let last = |last: LogIndex| Bytes::from(last.to_string());
         match &self.state {
-            State::Opens(seen) => {
-                let note = Operation::put(self.opened.clone(), last(self.last?));
-                Some(Transaction::new().when(self.opened.clone(), Test::UnchangedAfter(*seen)).then(note))
+            State::WritingMarker(seen) => {
+                let put_marker = Operation::put(self.marker_key.clone(), last(self.last?));
+                Some(
+                    Transaction::new()
+                        .when(self.marker_key.clone(), Test::UnchangedAfter(*seen))
+                        .then(put_marker),
+                )
             }
-            State::Clears => {
-                let clear = Operation::delete(self.opened.clone());
-                Some(Transaction::new().when(self.opened.clone(), Test::Value(last(self.last?))).then(clear))
+            State::ClearingMarker => {
+                let clear = Operation::delete(self.marker_key.clone());
+                Some(
+                    Transaction::new()
+                        .when(self.marker_key.clone(), Test::Value(last(self.last?)))
+                        .then(clear),
+                )
             }
-            State::Reads(_)
-            | State::Waits { .. }
-            | State::ReadsOpened(_)
-            | State::GoesOn
-            | State::Leaves { .. }
-            | State::Departs { .. }
-            | State::Gone => None,
+            State::Reading(_)
+            | State::Waiting { .. }
+            | State::ReadingMarker(_)
+            | State::Proceeding
+            | State::Leaving { .. }
+            | State::Draining { .. }
+            | State::Finished => None,
         }
     }
 
     /// Handles the result of the last [`change`](Place::change).
     pub fn changed(&mut self, done: &Transacted) {
-        if let State::Clears = self.state {
-            self.state = State::Gone;
+        if let State::ClearingMarker = self.state {
+            self.state = State::Finished;
         } else if done.is_met {
-            self.state = State::GoesOn;
+            self.state = State::Proceeding;
         } else {
             // Another participant was faster.
             self.read(None);
@@ -306,7 +315,7 @@ impl Place {
 
     fn read(&mut self, at: Option<LogIndex>) {
         self.entries.clear();
-        self.state = State::Reads(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
+        self.state = State::Reading(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
     }
 
     /// Returns the next query to run, if there is one.
@@ -315,11 +324,15 @@ impl Place {
     #[must_use]
     pub fn query(&self) -> Option<Query> {
         match &self.state {
-            State::Reads(scan) => Some(Query::Scan(scan.clone())),
-            State::Waits { watch, .. } | State::Departs { watch: Some(watch), .. } => Some(watch.query()),
-            State::ReadsOpened(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.opened.clone())))),
-            State::Departs { rest, watch: None, .. } => Some(Query::Scan(Scan::of(rest.clone()))),
-            State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => None,
+            State::Reading(scan) => Some(Query::Scan(scan.clone())),
+            State::Waiting { watch, .. } | State::Draining { watch: Some(watch), .. } => Some(watch.query()),
+            State::ReadingMarker(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.marker_key.clone())))),
+            State::Draining { rest, watch: None, .. } => Some(Query::Scan(Scan::of(rest.clone()))),
+            State::WritingMarker(_)
+            | State::Proceeding
+            | State::Leaving { .. }
+            | State::ClearingMarker
+            | State::Finished => None,
         }
     }
 
@@ -332,7 +345,7 @@ impl Place {
     /// be decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         match &mut self.state {
-            State::Reads(scan) => match decode::<Page>(answer) {
+            State::Reading(scan) => match decode::<Page>(answer) {
                 Ok(page) => {
                     self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_place(entry)));
                     if let Some(next) = page.next {
@@ -342,12 +355,12 @@ impl Place {
                         return Ok(true);
                     }
                     self.entries.sort_by_key(|(_, entry)| entry.created);
-                    self.wait(page.at)?;
+                    self.check_queue(page.at)?;
                 }
                 Err(ClientError::Refused(Refusal::Compacted(_))) => self.read(None),
                 Err(error) => return Err(error),
             },
-            State::Waits { watch, reads_again } => {
+            State::Waiting { watch, reads_again } => {
                 let changes = match watch.answered(applied, answer) {
                     Ok(changes) if changes.changes.is_empty() => return Ok(false),
                     Ok(changes) if !*reads_again => changes,
@@ -357,50 +370,55 @@ impl Place {
                     }
                     Err(error) => return Err(error),
                 };
-                self.follow(changes)?;
+                self.apply_changes(changes)?;
             }
-            State::ReadsOpened(seen) => {
+            State::ReadingMarker(seen) => {
                 let seen = *seen;
                 let page = decode::<Page>(answer)?;
-                let last = page.entries.first().and_then(|(_, entry)| index_in(&entry.value));
+                let last = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
                 if last.is_some() && last >= self.token {
                     self.last = last;
-                    self.state = State::GoesOn;
+                    self.state = State::Proceeding;
                 } else {
                     let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), seen);
-                    self.state = State::Waits { watch, reads_again: false };
+                    self.state = State::Waiting { watch, reads_again: false };
                 }
             }
-            State::Departs { watch: watch @ Some(_), .. } => {
+            State::Draining { watch: watch @ Some(_), .. } => {
                 let position = watch.as_mut().map(|watch| watch.answered(applied, answer));
                 if matches!(position, Some(Ok(changes)) if changes.changes.is_empty()) {
                     return Ok(false);
                 }
                 *watch = None;
             }
-            State::Departs { rest, watch, waits } => {
+            State::Draining { rest, watch, waits } => {
                 let page = decode::<Page>(answer)?;
-                let stays = |(_, entry): &(Bytes, Entry)| is_place(entry) && Some(entry.created) <= self.last;
-                if !page.entries.iter().any(stays) {
+                let is_of_round =
+                    |(_, entry): &(Bytes, Entry)| is_place(entry) && Some(entry.created) <= self.last;
+                if !page.entries.iter().any(is_of_round) {
                     match page.next {
                         Some(next) => *rest = rest.clone().starting_at(next),
-                        None => self.state = State::Clears,
+                        None => self.state = State::ClearingMarker,
                     }
                 } else if *waits {
                     *watch = Some(WatchPosition::new(kv::Range::prefix(self.prefix.clone()), page.at));
                 } else {
-                    self.state = State::Gone;
+                    self.state = State::Finished;
                 }
             }
-            State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => {}
+            State::WritingMarker(_)
+            | State::Proceeding
+            | State::Leaving { .. }
+            | State::ClearingMarker
+            | State::Finished => {}
         }
         Ok(true)
     }
 
     /// Applies changes to the known queue, until the participant may proceed.
-    fn follow(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
-        let mut all = changes.changes.into_iter().peekable();
-        while let Some(change) = all.next() {
+    fn apply_changes(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
+        let mut changes = changes.changes.into_iter().peekable();
+        while let Some(change) = changes.next() {
             self.entries.retain(|(key, _)| *key != change.key);
             let after = change.after.filter(is_place);
             if let Some(entry) = after {
@@ -408,11 +426,11 @@ impl Place {
                 self.entries.insert(position, (change.key, entry));
             }
             // The changes of one log entry are atomic. The next one may delete this participant.
-            if all.peek().is_some_and(|next| next.at == change.at) {
+            if changes.peek().is_some_and(|next| next.at == change.at) {
                 continue;
             }
-            self.wait(changes.until)?;
-            if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {
+            self.check_queue(changes.until)?;
+            if !matches!(self.state, State::Waiting { .. } | State::ReadingMarker(_)) {
                 break;
             }
         }
@@ -420,27 +438,28 @@ impl Place {
     }
 
     /// Judges the queue as it was at an index, and waits for later changes if necessary.
-    fn wait(&mut self, seen: LogIndex) -> Result<(), ClientError> {
-        let own = self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
+    fn check_queue(&mut self, seen: LogIndex) -> Result<(), ClientError> {
+        let position =
+            self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
         let is_barrier = matches!(self.rule, Rule::Participants(_));
-        let (range, reads_again) = match self.rule.judge(&self.entries, own) {
-            WaitCondition::Now if is_barrier => {
+        let (range, reads_again) = match self.rule.wait_condition(&self.entries, position) {
+            WaitCondition::Ready if is_barrier => {
                 self.last = self.entries.iter().map(|(_, entry)| entry.created).max();
-                self.state = State::Opens(seen);
+                self.state = State::WritingMarker(seen);
                 return Ok(());
             }
-            WaitCondition::Now => {
-                self.state = State::GoesOn;
+            WaitCondition::Ready => {
+                self.state = State::Proceeding;
                 return Ok(());
             }
-            WaitCondition::News if is_barrier => {
-                self.state = State::ReadsOpened(seen);
+            WaitCondition::AnyChange if is_barrier => {
+                self.state = State::ReadingMarker(seen);
                 return Ok(());
             }
-            WaitCondition::After(before) => (kv::Range::key(before), true),
-            WaitCondition::News => (kv::Range::prefix(self.prefix.clone()), false),
+            WaitCondition::KeyDeleted(before) => (kv::Range::key(before), true),
+            WaitCondition::AnyChange => (kv::Range::prefix(self.prefix.clone()), false),
         };
-        self.state = State::Waits { watch: WatchPosition::new(range, seen), reads_again };
+        self.state = State::Waiting { watch: WatchPosition::new(range, seen), reads_again };
         Ok(())
     }
 }
@@ -448,7 +467,7 @@ impl Place {
 /// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their
 /// mode.
 pub(crate) fn shares(key: &[u8], entry: &Entry) -> bool {
-    key.ends_with(SHARED.as_bytes()) || (!key.ends_with(ALONE.as_bytes()) && entry.value == SHARED)
+    key.ends_with(SHARED.as_bytes()) || (!key.ends_with(EXCLUSIVE.as_bytes()) && entry.value == SHARED)
 }
 
 /// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay
@@ -457,7 +476,7 @@ pub(crate) fn is_place(entry: &Entry) -> bool {
     entry.session.is_some()
 }
 
-fn index_in(value: &[u8]) -> Option<LogIndex> {
+fn parse_index(value: &[u8]) -> Option<LogIndex> {
     core::str::from_utf8(value).ok()?.parse().ok().map(LogIndex::new)
 }
 

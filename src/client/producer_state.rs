@@ -17,7 +17,7 @@ pub(crate) struct Identity {
     idle: Vec<ProducerId>,
     /// Unrelated IDs without a batch in flight, for a cluster below the feature level of fencing.
     unfenced: Vec<Stamps>,
-    ids: Stream,
+    id_rng: Stream,
 }
 
 /// The producer ID and the sequence number of one batch in flight.
@@ -27,10 +27,10 @@ pub(crate) enum Lane {
 }
 
 impl Identity {
-    pub(crate) fn new(mut ids: Stream) -> Identity {
-        let first = ids.draw() / LANES * LANES;
-        let idle = (0..LANES).rev().map(|lane| ProducerId::new(first + lane)).collect();
-        Identity { sequence: 0, idle, unfenced: Vec::new(), ids }
+    pub(crate) fn new(mut id_rng: Stream) -> Identity {
+        let first = id_rng.draw() / LANES * LANES;
+        let idle = (0..LANES).rev().map(|slot| ProducerId::new(first + slot)).collect();
+        Identity { sequence: 0, idle, unfenced: Vec::new(), id_rng }
     }
 
     /// Returns the lane for a batch of `count` records. At most [`LANES`] batches may be in flight.
@@ -41,14 +41,14 @@ impl Identity {
             return Lane::Fencing(Stamp { producer, sequence });
         }
         Lane::Unfenced(Box::new(self.unfenced.pop().unwrap_or_else(|| {
-            let later = Seed::new(self.ids.draw()).stream("producer of a partition", 0);
-            Stamps::new(ProducerId::new(self.ids.draw()), later)
+            let later_ids = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
+            Stamps::new(ProducerId::new(self.id_rng.draw()), later_ids)
         })))
     }
 
     /// Takes back the lane of a batch that no leader has written, or ever will.
-    pub(crate) fn abandon(&mut self, lane: Lane) {
-        match lane {
+    pub(crate) fn abandon(&mut self, slot: Lane) {
+        match slot {
             Lane::Fencing(stamp) => self.idle.push(stamp.producer),
             // A batch in flight may wait for this stamp, so no other one may get it.
             Lane::Unfenced(_) => {}
@@ -56,8 +56,8 @@ impl Identity {
     }
 
     /// Takes back the lane of a batch of `count` records that is not sent again.
-    pub(crate) fn end(&mut self, lane: Lane, outcome: &Result<Answer, Unanswered>, count: u32) {
-        match lane {
+    pub(crate) fn end(&mut self, slot: Lane, outcome: &Result<Answer, Unanswered>, count: u32) {
+        match slot {
             Lane::Fencing(stamp) => self.idle.push(stamp.producer),
             Lane::Unfenced(mut stamps) => {
                 stamps.ended(outcome, count);
