@@ -19,8 +19,10 @@ use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
+use crate::cluster_state::enrollment::EnrollmentRequest;
 use crate::cluster_state::session::Proposal;
 use crate::node::compat;
+use crate::node::protocol::request::{NodeRequest, RemoteRequest};
 use crate::node::{Rejection, Reply, Request};
 use crate::wire::REQUEST_BYTES_MAX;
 
@@ -67,6 +69,70 @@ pub enum Next {
     AtOnce,
     /// Retry after a [backoff](Call::pause).
     Pause,
+}
+
+/// The effect of a request, which decides whether it may be retried after an attempt with an unknown outcome.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Effect {
+    /// It changes nothing.
+    Read,
+    /// It is executed once, or names what it changes.
+    Idempotent,
+    /// A second attempt could repeat the change.
+    NotIdempotent,
+}
+
+impl Effect {
+    fn of(request: &Request) -> Effect {
+        match request {
+            Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
+                Effect::NotIdempotent
+            }
+            // `PartitionCall` retries these.
+            Request::Ask { .. } => Effect::NotIdempotent,
+            Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
+            | Request::AddMember { .. }
+            | Request::ChangeMembers(_) => Effect::Idempotent,
+            Request::Query { .. }
+            | Request::Status
+            | Request::Entries { .. }
+            | Request::Members
+            | Request::Metadata
+            | Request::FollowMetadata { .. }
+            | Request::Explain { .. } => Effect::Read,
+            Request::QueryStale { .. } => {
+                // Decoding an exchange would copy its records.
+                if !request.is_of_records()
+                    && let RemoteRequest::Node(request) = RemoteRequest::from(request.clone())
+                {
+                    Effect::of_node_request(&request)
+                } else {
+                    Effect::Read
+                }
+            }
+        }
+    }
+
+    fn of_node_request(request: &NodeRequest) -> Effect {
+        match request {
+            NodeRequest::ChangePolicy(_)
+            | NodeRequest::EndSessions(_)
+            | NodeRequest::SetFactor(_)
+            | NodeRequest::Enroll(EnrollmentRequest::Change(_)) => Effect::Idempotent,
+            NodeRequest::Health
+            | NodeRequest::Snapshot
+            | NodeRequest::Lineage
+            | NodeRequest::Enroll(_)
+            | NodeRequest::AwaitApplied(_)
+            | NodeRequest::Export(..)
+            | NodeRequest::ScrubRate(_)
+            | NodeRequest::Priority(_)
+            | NodeRequest::Policy
+            | NodeRequest::Access(_)
+            | NodeRequest::Moves
+            | NodeRequest::VirtualNodes => Effect::Read,
+        }
+    }
 }
 
 /// What a client knows about the attempts of a request so far, and whether it may send the request again.
@@ -132,30 +198,11 @@ impl Call {
     /// Creates the state for a request that may be retried until the deadline `until`.
     #[must_use]
     pub fn new(request: &Request, until: Instant) -> Call {
-        let (may_retry, is_read) = match request {
-            Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
-                (false, false)
-            }
-            // These are executed once, or name what they change.
-            Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
-            | Request::AddMember { .. }
-            | Request::ChangeMembers(_) => (true, false),
-            Request::QueryStale { .. } if request.appends_control_entry() => (true, false),
-            Request::Query { .. }
-            | Request::QueryStale { .. }
-            | Request::Status
-            | Request::Entries { .. }
-            | Request::Members
-            | Request::Metadata
-            | Request::FollowMetadata { .. }
-            | Request::Explain { .. } => (true, true),
-            // `PartitionCall` repeats these.
-            Request::Ask { .. } => (false, false),
-        };
+        let effect = Effect::of(request);
         Call {
-            attempts: Attempts::new(may_retry),
+            attempts: Attempts::new(effect != Effect::NotIdempotent),
             is_proposal: matches!(request, Request::Propose(_)),
-            is_read,
+            is_read: effect == Effect::Read,
             may_use_local: matches!(request, Request::Query { .. }),
             was_local: false,
             followed_redirect: false,
