@@ -10,6 +10,7 @@
 //! happens when the connection or the leader is lost after the request was sent. The client then retries queries and
 //! idempotent commands, such as those of a session, but no other command.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use super::nodes::Nodes;
@@ -28,8 +29,8 @@ use crate::wire::REQUEST_BYTES_MAX;
 
 /// Reason for a failure before the first attempt.
 const NO_ATTEMPT: &str = "the request timed out before its first attempt";
-/// Shortest and longest pause before another attempt, in milliseconds.
-const PAUSE: (u64, u64) = (10, 60);
+/// Range of the backoff before another attempt, in milliseconds.
+const BACKOFF_MS: Range<u64> = 10..60;
 /// Time that a node can need to reject a write.
 const REJECTION_TIME: Duration = Duration::from_millis(500);
 /// Time that a busy leader can need to apply or reject a command.
@@ -183,14 +184,14 @@ pub struct Call {
     may_use_local: bool,
     /// Whether the last attempt went there.
     was_local: bool,
-    /// Whether the last attempt followed the hint of a node at once.
+    /// Whether the last attempt followed a redirect without a backoff.
     followed_redirect: bool,
     refusals: Refusals,
     /// Whether the request has a command for the state machine.
     has_command: bool,
     until: Instant,
-    /// Times at which the first and the last attempt began.
     first_attempt_at: Option<Instant>,
+    /// Time at which the last attempt began.
     sent: Instant,
 }
 
@@ -199,6 +200,8 @@ impl Call {
     #[must_use]
     pub fn new(request: &Request, until: Instant) -> Call {
         let effect = Effect::of(request);
+        let command = if let Request::Propose(proposal) = request { proposal.command() } else { None };
+        let has_command = command.is_some_and(|command| !command.is_empty());
         Call {
             attempts: Attempts::new(effect != Effect::NotIdempotent),
             is_proposal: matches!(request, Request::Propose(_)),
@@ -207,7 +210,7 @@ impl Call {
             was_local: false,
             followed_redirect: false,
             refusals: Refusals::default(),
-            has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
+            has_command,
             until,
             first_attempt_at: None,
             sent: Instant::ORIGIN,
@@ -223,7 +226,7 @@ impl Call {
         if now >= self.until || self.is_too_late_for_write(now) {
             return Err(self.final_error());
         }
-        self.first_attempt_at = self.first_attempt_at.or(Some(now));
+        self.first_attempt_at.get_or_insert(now);
         self.sent = now;
         let local = if self.may_use_local { nodes.local(now) } else { None };
         self.may_use_local = false;
@@ -291,11 +294,12 @@ impl Call {
         self.avoid_node(now, address, is_refused, nodes);
         let is_cut_short = !may_have_happened && now >= self.until;
         // An attempt that the deadline cuts short says less than the one before.
-        let reason = match self.attempts.reason.take().filter(|_| is_cut_short) {
-            Some(before) => before,
-            None => reason_at(address, &reason),
+        let reason = match self.attempts.reason.take() {
+            Some(previous) if is_cut_short => previous,
+            Some(_) | None => reason_at(address, &reason),
         };
-        if self.attempts.failed(reason, may_have_happened) && !self.refusals.are_final() {
+        let may_retry = self.attempts.failed(reason, may_have_happened);
+        if may_retry && !self.refusals.are_final() {
             Next::Pause
         } else {
             Next::Done(Err(self.final_error()))
@@ -307,7 +311,7 @@ impl Call {
         self.sent = sent;
     }
 
-    /// Leaves the node of a failed attempt.
+    /// Makes the next attempts avoid the node of a failed one.
     fn avoid_node(&self, now: Instant, address: &PeerName, is_refused: bool, nodes: &mut Nodes) {
         if self.was_local {
             nodes.avoid_local(now);
@@ -356,7 +360,7 @@ impl Call {
         {
             return Next::Done(Err(self.final_error()));
         }
-        // Only one hint is followed without a pause, so nodes that send the client around cannot keep it busy.
+        // Only one redirect is followed without a backoff, so nodes that send the client around cannot keep it busy.
         let is_redirect =
             matches!(&rejection, Rejection::NotLeader { address: Some(hint), .. } if hint != address);
         self.followed_redirect = is_redirect && !self.followed_redirect;
@@ -366,20 +370,20 @@ impl Call {
     /// Returns whether the deadline could end another attempt of a write, and so turn a certain failure into an unknown
     /// outcome.
     fn is_too_late_for_write(&self, now: Instant) -> bool {
-        let Some(first_attempt_at) =
-            self.first_attempt_at.filter(|_| !self.is_read && !self.may_have_happened())
-        else {
+        if self.is_read || self.may_have_happened() {
             return false;
-        };
-        now + REJECTION_TIME.min(self.until.saturating_since(first_attempt_at) / 10) > self.until
+        }
+        let Some(first_attempt_at) = self.first_attempt_at else { return false };
+        let timeout = self.until.saturating_since(first_attempt_at);
+        now + REJECTION_TIME.min(timeout / 10) > self.until
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
         let timeout = self.until.saturating_since(self.first_attempt_at.unwrap_or(now));
-        self.has_command
-            && !self.may_have_happened()
-            && now + BUSY_LEADER_TIME.min(timeout / 5 * 2) > self.until
+        // At most 40% of the timeout is given up for this.
+        let margin = BUSY_LEADER_TIME.min(timeout / 5 * 2);
+        self.has_command && !self.may_have_happened() && now + margin > self.until
     }
 
     /// Returns the error for a request that is not retried again.
@@ -426,7 +430,7 @@ impl Call {
     /// Returns a random backoff of 10 to 60 ms, so that clients do not retry in lockstep.
     #[must_use]
     pub fn pause(rng: &mut Stream) -> Duration {
-        Duration::from_millis(rng.between(PAUSE.0, PAUSE.1))
+        Duration::from_millis(rng.between(BACKOFF_MS.start, BACKOFF_MS.end))
     }
 }
 

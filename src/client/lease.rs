@@ -14,7 +14,7 @@ use core::time::Duration;
 use crate::base::time::Instant;
 use crate::cluster_state::session::LIFETIMES;
 
-/// Part of the lifetime after which a lease is renewed, and after which a renewal without an answer is sent again.
+/// Number of renewals in one lifetime. A renewal without an answer is sent again after the same interval.
 const RENEWALS_PER_LIFETIME: u32 = 4;
 
 /// Computes when a lease must be renewed, and until when the client may rely on it.
@@ -50,7 +50,7 @@ impl LeaseTime {
         self.renewed + self.lifetime / RENEWALS_PER_LIFETIME
     }
 
-    /// Returns the time after which the client also sends a renewal to another node. A late answer still counts.
+    /// Returns the timeout of a renewal, after which the client also sends it to another node. A late answer still counts.
     #[must_use]
     pub fn patience(&self) -> Duration {
         self.lifetime / RENEWALS_PER_LIFETIME
@@ -59,7 +59,9 @@ impl LeaseTime {
     /// Records that a command that was sent at `sent` was acknowledged at `now`. A lease that was lost in the meantime
     /// stays lost, because the application has stopped its work.
     pub(super) fn renewed(&mut self, sent: Instant, now: Instant) {
-        self.is_lost |= self.until().is_none_or(|until| until <= now);
+        if self.until().is_none_or(|until| until <= now) {
+            self.is_lost = true;
+        }
         self.renewed = self.renewed.max(sent);
     }
 

@@ -292,7 +292,10 @@ impl ClientMachine {
                 .map_or(ATTEMPT_TIMEOUT, |open| open.numbers.time().patience().min(ATTEMPT_TIMEOUT)),
             Kind::InSession { .. } | Kind::Standalone(_) => ATTEMPT_TIMEOUT,
         };
-        let timeout = pending.silent.iter().fold(first_timeout, |time, _| time.saturating_mul(2));
+        let mut timeout = first_timeout;
+        for _ in &pending.silent {
+            timeout = timeout.saturating_mul(2);
+        }
         // The silent attempt can arrive after later requests. An administrative one would then undo them.
         let may_hedge = pending.call.is_read()
             || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
@@ -318,7 +321,8 @@ impl ClientMachine {
                 pending.call.resume_attempt(silent.sent);
                 Some(silent.to.clone())
             }
-            None => pending.sent_to.take_if(|_| pending.attempt == attempt),
+            None if pending.attempt == attempt => pending.sent_to.take(),
+            None => None,
         };
         if let Some(address) = address {
             self.end_attempt(id, &address, outcome);
@@ -436,7 +440,9 @@ impl Machine for ClientMachine {
 
     fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
-        while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
+        while let Some(&(at, id)) = self.timers.first()
+            && at <= now
+        {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
             if let Some(to) = pending.sent_to.take() {
                 pending.silent.push(SilentAttempt {

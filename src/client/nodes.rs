@@ -45,7 +45,7 @@ pub struct Nodes {
     next: usize,
     /// Time until which each node that could not be reached is avoided.
     avoided: SortedMap<PeerName, Instant>,
-    /// Nodes that were last left because they refused the client's certificate. Only those that are still avoided count.
+    /// Nodes that were last avoided because they refused the client's certificate. Only those that are still avoided count.
     refusing: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have no cluster.
     out_of_service: BTreeSet<PeerName>,
@@ -55,21 +55,17 @@ impl Nodes {
     /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
-        let local_retry_at = Instant::ORIGIN;
-        let avoided = SortedMap::new();
-        let out_of_service = BTreeSet::new();
-        let configured = addresses.len();
         Nodes {
+            configured: addresses.len(),
             addresses,
-            configured,
             members: Vec::new(),
             local: None,
-            local_retry_at,
+            local_retry_at: Instant::ORIGIN,
             preferred: None,
             next: 0,
-            avoided,
+            avoided: SortedMap::new(),
             refusing: BTreeSet::new(),
-            out_of_service,
+            out_of_service: BTreeSet::new(),
         }
     }
 
@@ -96,7 +92,7 @@ impl Nodes {
 
     /// Returns the node in the process of the client, unless it could not answer a short time ago.
     pub(super) fn local(&self, now: Instant) -> Option<PeerName> {
-        self.local.clone().filter(|_| now >= self.local_retry_at)
+        if now >= self.local_retry_at { self.local.clone() } else { None }
     }
 
     /// Sends queries elsewhere for some time: the node in the process of the client has lost the cluster.
@@ -140,14 +136,14 @@ impl Nodes {
         Some(self.addresses[index].clone())
     }
 
-    /// Leaves a node that could not be reached.
+    /// Avoids a node that could not be reached.
     pub(super) fn avoid(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
         self.avoided.insert(address.clone(), now + AVOID_TIME);
         self.refusing.remove(address);
     }
 
-    /// Leaves a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
+    /// Avoids a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
     ///
     /// Concurrent requests skip the nodes that have refused one of them, so no single request may see that majority.
     pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
@@ -164,7 +160,7 @@ impl Nodes {
         self.avoided.remove(address);
     }
 
-    /// Keeps to a node that has answered.
+    /// Sticks to a node that has answered.
     pub(super) fn stick_to(&mut self, address: &PeerName) {
         if !self.avoided.is_empty() {
             self.avoided.remove(address);
@@ -192,6 +188,7 @@ impl Nodes {
             // A node that names its own address answers at the address of the leader: the hint does not help.
             Rejection::NotLeader { address, .. } => {
                 let has_just_failed = |hint: &PeerName| {
+                    // The node has failed `AVOID_TIME` before `until`.
                     self.avoided.get(hint).is_some_and(|until| *until + HINT_IGNORE_TIME > now + AVOID_TIME)
                 };
                 self.preferred = address.clone().filter(|hint| hint != sent_to && !has_just_failed(hint));

@@ -198,7 +198,7 @@ impl PartitionCall {
             self.until = self.until.min(self.attempt_started_at + self.repeats_for);
         }
         let may_retry = self.attempts.failed(super::call::reason_at(address, &reason), may_have_happened);
-        (!may_retry).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
+        if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.reason()))) }
     }
 
     /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried

@@ -48,17 +48,21 @@ struct Stored {
 }
 
 impl From<RecordPosition> for Stored {
-    fn from(RecordPosition { partition, offset, epochs, begun_in, cluster }: RecordPosition) -> Stored {
+    fn from(position: RecordPosition) -> Stored {
+        let RecordPosition { partition, offset, epochs, begun_in, cluster } = position;
         let cluster = cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_BASE).plus(id.value())));
         Stored { partition, offset, epochs: cluster.into_iter().chain(epochs).collect(), begun_in }
     }
 }
 
 impl From<Stored> for RecordPosition {
-    fn from(Stored { partition, offset, mut epochs, begun_in }: Stored) -> RecordPosition {
+    fn from(stored: Stored) -> RecordPosition {
+        let Stored { partition, offset, mut epochs, begun_in } = stored;
         let first = epochs.first().filter(|(epoch, _)| *epoch == LeaderEpoch::default());
         let cluster = first.and_then(|(_, id)| id.value().checked_sub(CLUSTER_BASE)).map(ClusterId::new);
-        epochs.drain(..usize::from(cluster.is_some()));
+        if cluster.is_some() {
+            epochs.remove(0);
+        }
         RecordPosition { partition, offset, epochs, begun_in, cluster }
     }
 }

@@ -1,4 +1,4 @@
-//! The identity of a producer in one partition, from which each batch in flight gets its producer ID and sequence number.
+//! The state of a producer in one partition, from which each batch in flight gets its producer ID and sequence number.
 
 use super::partition_call::Unanswered;
 use super::stamps::Stamps;
@@ -33,29 +33,30 @@ impl Identity {
         Identity { sequence: 0, idle, unfenced: Vec::new(), id_rng }
     }
 
-    /// Returns the lane for a batch of `count` records. At most [`LANES`] batches may be in flight.
+    /// Returns the slot for a batch of `count` records. At most [`LANES`] batches may be in flight.
     pub(crate) fn begin(&mut self, count: u32, has_fencing: bool) -> Lane {
         if has_fencing && let Some(producer) = self.idle.pop() {
             let sequence = self.sequence;
             self.sequence += u64::from(count);
             return Lane::Fencing(Stamp { producer, sequence });
         }
-        Lane::Unfenced(Box::new(self.unfenced.pop().unwrap_or_else(|| {
+        let stamps = self.unfenced.pop().unwrap_or_else(|| {
             let later_ids = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
             Stamps::new(ProducerId::new(self.id_rng.draw()), later_ids)
-        })))
+        });
+        Lane::Unfenced(Box::new(stamps))
     }
 
-    /// Takes back the lane of a batch that no leader has written, or ever will.
+    /// Takes back the slot of a batch that no leader has written, or ever will.
     pub(crate) fn abandon(&mut self, slot: Lane) {
         match slot {
             Lane::Fencing(stamp) => self.idle.push(stamp.producer),
-            // A batch in flight may wait for this stamp, so no other one may get it.
+            // A batch in flight may wait for this sequence number, so no other one may get it.
             Lane::Unfenced(_) => {}
         }
     }
 
-    /// Takes back the lane of a batch of `count` records that is not sent again.
+    /// Takes back the slot of a batch of `count` records that is not sent again.
     pub(crate) fn end(&mut self, slot: Lane, outcome: &Result<Answer, Unanswered>, count: u32) {
         match slot {
             Lane::Fencing(stamp) => self.idle.push(stamp.producer),
@@ -75,7 +76,7 @@ impl Lane {
         }
     }
 
-    /// Returns the question that appends the batch of this lane.
+    /// Returns the question that appends the batch of this slot.
     pub(crate) fn question(&self, produce: Produce) -> Question {
         let produce = Produce { stamp: Some(self.stamp()), ..produce };
         match self {

@@ -63,7 +63,7 @@ impl Consumed {
 
     /// Gives the decoded records of a batch their offsets, and omits those before `from`.
     pub(crate) fn place(batch: &Batch, records: Vec<Record>, from: Offset) -> impl Iterator<Item = Consumed> {
-        let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN).unwrap_or_default();
+        let time = if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
         let placed = records.into_iter().zip(0..);
         let placed =
             placed.map(move |(record, index)| Consumed { offset: batch.first.plus(index), record, time });
@@ -217,7 +217,9 @@ impl Reader {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
         let step = self.compare(partition, epoch, answer);
-        if let (Some(position), Check::Checked(_)) = (&mut self.position, self.check) {
+        if self.is_checked()
+            && let Some(position) = &mut self.position
+        {
             position.bind(cluster);
         }
         step
@@ -312,7 +314,9 @@ impl Reader {
         }
         self.position = Some(position);
         self.check = Check::Checked(epoch);
-        self.start = self.start.filter(|_| !has_records);
+        if has_records {
+            self.start = None;
+        }
         if is_probe && !has_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
 
@@ -338,12 +342,17 @@ impl Reader {
             return ReaderStep::Again;
         }
         self.check = Check::Unchecked;
-        let common = Some(position.before(Offset::new(high))).filter(|common| !common.is_bare());
         let had = position.offset();
-        let from = common.as_ref().map(RecordPosition::offset);
+        let common = position.before(Offset::new(high));
+        if common.is_bare() {
+            return ReaderStep::Stopped(
+                Discontinuity::Differs { had, from: None },
+                Reader::new(StartAt::Earliest),
+            );
+        }
         ReaderStep::Stopped(
-            Discontinuity::Differs { had, from },
-            common.map_or(Reader::new(StartAt::Earliest), Reader::resume),
+            Discontinuity::Differs { had, from: Some(common.offset()) },
+            Reader::resume(common),
         )
     }
 }

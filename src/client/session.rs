@@ -43,7 +43,7 @@ pub struct Numbers {
     answered: u64,
     /// Length of the longest answer so far, in bytes.
     answer_bytes: usize,
-    /// Number that must be answered before the next one is assigned.
+    /// Number of a retry, which must be answered before the next one is assigned.
     pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
     has_ended: bool,

@@ -16,7 +16,7 @@
 //! |---|---|
 //! | window | A client has as many bytes in flight to or from a node as were acknowledged in the last round trip plus 350 ms, from 256 KiB to 8 MiB. For followers and snapshots, that period is a second. No timer repeats data that may still arrive. |
 //! | shares | The partitions that wait for a window get equal shares of its bytes. A partition that is at most 16 KiB beyond its share goes first: its next batch waits for about one window and two batches, whatever the backlog of the others. A large batch is read that early only by a consumer that had reached the end of the log. When many partitions begin at once, their first batches leave in the order of their sizes, and a member reads their backlogs in turn. |
-//! | backoff | A partition that refuses a request is asked again after 30 ms, and then ever less often, up to once a second. A new leader or a recovered ISR ends the pause. Batches above 1 KiB stay in the client until the leader has said that it accepts them. |
+//! | backoff | A partition that refuses a request is asked again after 30 ms, and then ever less often, up to once a second. A new leader or a recovered ISR ends the backoff. Batches above 1 KiB stay in the client until the leader has said that it accepts them. |
 
 mod payload;
 
@@ -46,9 +46,11 @@ const WRITE_WAIT: Duration = Duration::from_millis(100);
 const POLL_BACKOFF: Duration = Duration::from_millis(30);
 /// Maximum number of exchanges of a producer in flight.
 const WRITES_MAX: usize = 64;
-/// Maximum window of a consumer: these bytes, and those of this many bytes per millisecond during a round trip. A larger one would
-/// only take the node's memory.
-const READ_BYTES: (usize, usize) = (2 * 1024 * 1024, 64 * 1024);
+/// Maximum window of a consumer on a link without latency. A larger one would only take the node's memory.
+const READ_WINDOW_BYTES: usize = 2 * 1024 * 1024;
+
+/// Bytes that are added to that maximum for each millisecond of the round trip.
+const READ_WINDOW_BYTES_PER_MS: usize = 64 * 1024;
 
 /// The outcome of a question: the reply that it would have got alone, and the cluster that has answered.
 pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
@@ -63,7 +65,7 @@ pub(crate) struct Channel {
     mailbox: Option<MailboxId>,
     /// Last tag of a question, or number of an exchange.
     last_number: u64,
-    /// Questions that are not sent yet, and their places by their tags.
+    /// Questions that are not sent yet, and their turns by their tags.
     queued: FairQueue<PartitionId, Queued>,
     turns: SortedMap<u64, Turn>,
     /// Questions that were sent and have no answer.
@@ -157,8 +159,10 @@ impl Channel {
     /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
     pub(crate) fn withdraw(&mut self, tag: u64) -> bool {
         self.close(tag);
-        let unsent = self.turns.remove(&tag).and_then(|turn| self.queued.remove(turn));
-        unsent.map(|unsent| self.backlog -= unsent.addressed.question.backlog()).is_some()
+        let Some(turn) = self.turns.remove(&tag) else { return false };
+        let Some(unsent) = self.queued.remove(turn) else { return false };
+        self.backlog -= unsent.addressed.question.backlog();
+        true
     }
 
     /// Fails the questions that are not sent yet, because the node cannot be reached.
@@ -172,7 +176,9 @@ impl Channel {
     /// Removes an open question, and returns whether there was one.
     fn close(&mut self, tag: u64) -> bool {
         let Some(open) = self.open.remove(&tag) else { return false };
-        self.urgent -= usize::from(open.is_urgent);
+        if open.is_urgent {
+            self.urgent -= 1;
+        }
         self.backlog -= open.backlog;
         true
     }
@@ -183,7 +189,9 @@ impl Channel {
         match self.direction {
             Direction::Write => self.window.limit(),
             Direction::Read => {
-                self.window.limit().min(READ_BYTES.1.saturating_mul(millis).saturating_add(READ_BYTES.0))
+                let bytes_max =
+                    READ_WINDOW_BYTES_PER_MS.saturating_mul(millis).saturating_add(READ_WINDOW_BYTES);
+                self.window.limit().min(bytes_max)
             }
         }
     }
@@ -199,12 +207,14 @@ impl Channel {
         let chunk_bytes = self.limit().div_ceil(PIECES);
         let current = self.calls.values().filter(|call| call.session == self.session);
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
-        let (has_capacity, polls_wanted) = match self.direction {
-            Direction::Write => (calls < WRITES_MAX && bytes < limit, 1),
-            Direction::Read => (
-                calls < (limit / chunk_bytes.max(self.replied_bytes)).max(2),
-                if self.is_behind { self.open.len() } else { self.urgent.max(1) },
-            ),
+        let has_capacity = match self.direction {
+            Direction::Write => calls < WRITES_MAX && bytes < limit,
+            Direction::Read => calls < (limit / chunk_bytes.max(self.replied_bytes)).max(2),
+        };
+        let polls_wanted = match self.direction {
+            Direction::Write => 1,
+            Direction::Read if self.is_behind => self.open.len(),
+            Direction::Read => self.urgent.max(1),
         };
         let is_poll_due = !self.open.is_empty() && calls < polls_wanted && self.next_poll_at <= now;
         if !has_capacity || (self.queued.is_empty() && !is_poll_due) {
@@ -224,7 +234,9 @@ impl Channel {
             }
             let is_urgent = addressed.question.is_urgent();
             let backlog = addressed.question.backlog();
-            self.urgent += usize::from(is_urgent);
+            if is_urgent {
+                self.urgent += 1;
+            }
             self.turns.remove(&tag);
             self.open.insert(tag, OpenQuestion { call, is_urgent, backlog });
             questions.push((tag, addressed));
@@ -243,14 +255,14 @@ impl Channel {
         let Some(call) = self.calls.remove(&number).filter(|call| call.session == self.session) else {
             return;
         };
-        let failure = match outcome.map(|reply| reply.exchanged().ok_or(reply)) {
-            Ok(Ok(exchanged)) => return self.handle_answers(now, &call, exchanged),
-            Ok(Err(rejected @ Reply::Rejected(_))) => Ok(rejected),
-            Ok(Err(Reply::Unknown)) => {
-                Err(Failure::Lost("the node had no memory for the response".to_owned()))
+        let failure = match outcome {
+            Ok(reply) if let Some(exchanged) = reply.exchanged() => {
+                return self.handle_answers(now, &call, exchanged);
             }
+            Ok(rejected @ Reply::Rejected(_)) => Ok(rejected),
+            Ok(Reply::Unknown) => Err(Failure::Lost("the node had no memory for the response".to_owned())),
             // The cluster was restored to a lower feature level, and the client's metadata does not show that yet.
-            Ok(Err(_)) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
+            Ok(_) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
             Err(failure) => Err(failure),
         };
         self.next_poll_at = now + POLL_BACKOFF;
@@ -270,16 +282,13 @@ impl Channel {
         }
     }
 
-    fn handle_answers(
-        &mut self,
-        now: Instant,
-        call: &Call,
-        Exchanged { cluster, mailbox, answers }: Exchanged,
-    ) {
+    fn handle_answers(&mut self, now: Instant, call: &Call, exchanged: Exchanged) {
+        let Exchanged { cluster, mailbox, answers } = exchanged;
         self.window.note_round_trip(now.saturating_since(call.sent_at));
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
         if bytes > 0 {
+            // The maximum decays by a sixteenth with each reply.
             self.replied_bytes = bytes.max(self.replied_bytes - self.replied_bytes / 16);
         }
         self.is_behind = bytes >= call.grant;
@@ -288,7 +297,8 @@ impl Channel {
                 self.outcomes.push_back((tag, (Some(cluster), Ok(Reply::Told(answer)))));
             }
         }
-        if *self.mailbox.get_or_insert(mailbox) != mailbox {
+        let expected_mailbox = *self.mailbox.get_or_insert(mailbox);
+        if mailbox != expected_mailbox {
             self.reset("the node has restarted, or has dropped an idle session".to_owned());
         }
         // An idle node drops the mailbox, which loses nothing then.
@@ -314,7 +324,7 @@ impl Channel {
 
     /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        Some(self.next_poll_at).filter(|at| now < *at && !self.open.is_empty())
+        (now < self.next_poll_at && !self.open.is_empty()).then_some(self.next_poll_at)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The records of a group member on their way to the application, which takes and finishes them in pieces.
+//! The records of a group member on their way to the application, which takes and finishes them in batches.
 
 use std::collections::VecDeque;
 
@@ -51,13 +51,15 @@ impl Run {
 }
 
 impl Deliveries {
-    pub(super) fn push(&mut self, GroupRecords { records, position, token }: GroupRecords) {
+    pub(super) fn push(&mut self, batch: GroupRecords) {
+        let GroupRecords { records, position, token } = batch;
         self.ready.push_back(Run { records: records.into(), position, token, blocks_reader: true });
     }
 
-    /// Queues the rest of a partly finished piece before all other records, if its partition `is_wanted`.
+    /// Queues the rest of a partly finished batch before all other records, if its partition `is_wanted`.
     pub(super) fn put_back(&mut self, is_wanted: impl Fn(u32) -> bool) {
-        if let Some(rest) = self.in_progress.take_if(|_| self.is_partial)
+        if self.is_partial
+            && let Some(rest) = self.in_progress.take()
             && !rest.records.is_empty()
             && is_wanted(rest.partition_number())
         {
@@ -67,7 +69,10 @@ impl Deliveries {
 
     /// Returns up to `records_max` records, and whether their reader may continue.
     pub(super) fn take(&mut self, records_max: usize) -> Option<(GroupRecords, bool)> {
-        let mut run = self.ready.pop_front_if(|_| self.in_progress.is_none())?;
+        if self.in_progress.is_some() {
+            return None;
+        }
+        let mut run = self.ready.pop_front()?;
         let records: Vec<Consumed> = run.records.drain(..run.records.len().min(records_max.max(1))).collect();
         let position = run.start();
         let token = run.token;

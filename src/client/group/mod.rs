@@ -162,8 +162,8 @@ pub struct Group {
     settings: GroupSettings,
     now: Instant,
     partitions: u32,
-    /// All members with the index at which they joined, as of the index `watched_until`.
-    members: SortedMap<Bytes, (LogIndex, GroupMember)>,
+    /// All members, as of the index `watched_until`.
+    members: SortedMap<Bytes, KnownMember>,
     watched_until: LogIndex,
     watch: Watch,
     share: Option<Rebalance>,
@@ -178,11 +178,24 @@ pub struct Group {
     is_storing: bool,
     /// Partition at which a commit continues that needs several transactions.
     commit_from: u32,
-    /// Commit that the application waits for, with the position after its records.
-    requested_commit: Option<(Transaction, Option<RecordPosition>)>,
+    requested_commit: Option<RequestedCommit>,
     is_leaving: bool,
     step: Step,
     outputs: VecDeque<GroupOutput>,
+}
+
+#[derive(Clone, Debug)]
+struct KnownMember {
+    joined_at: LogIndex,
+    member: GroupMember,
+}
+
+/// A commit that the application waits for.
+#[derive(Clone, Debug)]
+struct RequestedCommit {
+    changes: Transaction,
+    /// Position after the records that it commits.
+    position: Option<RecordPosition>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -264,24 +277,27 @@ impl Group {
             return None;
         }
         let (next, may_read_on) = self.deliveries.take(records)?;
-        self.outputs.extend(may_read_on.then_some(GroupOutput::Continue(next.position.partition().number)));
+        if may_read_on {
+            self.outputs.push_back(GroupOutput::Continue(next.position.partition().number));
+        }
         Some(next)
     }
 
     /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
     pub fn finish_before(&mut self, now: Instant, offset: Offset) {
         self.now = now;
-        if let Some(position) =
-            self.deliveries.split_at(offset).filter(|position| self.deliveries.drop_before(position))
-        {
-            self.finish(position);
+        if let Some(position) = self.deliveries.split_at(offset) {
+            let has_advanced = self.deliveries.drop_before(&position);
+            if has_advanced {
+                self.finish(position);
+            }
         }
         self.handle_timeout(now);
     }
 
     /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
     pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
-        self.requested_commit = Some((changes, self.deliveries.split_at(offset)));
+        self.requested_commit = Some(RequestedCommit { changes, position: self.deliveries.split_at(offset) });
         self.handle_timeout(now);
     }
 
@@ -295,10 +311,8 @@ impl Group {
     #[must_use]
     pub fn reads(&self, number: u32, token: LogIndex) -> bool {
         let is_owned = self.owned.get(&number).is_some_and(|owned| owned.token == token);
-        is_owned
-            && !self.revoked.contains_key(&number)
-            && !self.is_leaving
-            && !matches!(self.step, Step::Ended)
+        let is_active = !self.is_leaving && !matches!(self.step, Step::Ended);
+        is_owned && is_active && !self.revoked.contains_key(&number)
     }
 
     /// Returns whether records were processed whose commit is not confirmed.
@@ -322,10 +336,11 @@ impl Group {
     /// Returns whether the member owns its full share of partitions, and has reached the end of each.
     #[must_use]
     pub fn is_at_end(&self) -> bool {
-        self.share.as_ref().is_some_and(|share| share.count == self.owned.len())
-            && !self.is_leaving
-            && !self.deliveries.has_ready()
-            && self.owned.values().all(|owned| owned.is_at_end)
+        let has_full_share = self.share.as_ref().is_some_and(|share| share.count == self.owned.len());
+        if !has_full_share || self.is_leaving {
+            return false;
+        }
+        !self.deliveries.has_ready() && self.owned.values().all(|owned| owned.is_at_end)
     }
 
     /// Returns the numbers of the partitions that the member owns.
@@ -352,8 +367,10 @@ impl Group {
             GroupInput::Transacted(done) => self.on_transacted(done)?,
             GroupInput::Read(read) => {
                 let number = read.position.partition().number;
-                let owned = self.owned.get_mut(&number).filter(|owned| owned.token == read.token);
-                if let Some(owned) = owned.filter(|_| !self.revoked.contains_key(&number)) {
+                if let Some(owned) = self.owned.get_mut(&number)
+                    && owned.token == read.token
+                    && !self.revoked.contains_key(&number)
+                {
                     owned.is_at_end = read.records.is_empty();
                     if !owned.is_at_end && !self.is_leaving {
                         self.deliveries.push(read);
@@ -366,7 +383,8 @@ impl Group {
                 }
             }
             GroupInput::Commit(changes) => {
-                self.requested_commit = Some((changes, self.deliveries.in_progress().cloned()))
+                self.requested_commit =
+                    Some(RequestedCommit { changes, position: self.deliveries.in_progress().cloned() })
             }
             GroupInput::Leave => {
                 self.is_leaving = true;
@@ -385,10 +403,12 @@ impl Group {
 
     fn update_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
         self.share = None;
-        match entry {
-            Some(entry) => self.members.insert(key, (entry.created, self.keys.decode_member(&entry.value)?)),
-            None => self.members.remove(&key),
-        };
+        if let Some(entry) = entry {
+            let member = self.keys.decode_member(&entry.value)?;
+            self.members.insert(key, KnownMember { joined_at: entry.created, member });
+        } else {
+            self.members.remove(&key);
+        }
         Ok(())
     }
 
@@ -413,7 +433,9 @@ impl Group {
                 self.members = SortedMap::new();
                 self.watched_until = page.at;
                 self.share = None;
-                page.entries.into_iter().try_for_each(|(key, entry)| self.update_member(key, Some(entry)))?;
+                for (key, entry) in page.entries {
+                    self.update_member(key, Some(entry))?;
+                }
             }
             if self.watch == Watch::NeedsScan {
                 self.watch = Watch::Idle;
@@ -423,7 +445,7 @@ impl Group {
         Ok(())
     }
 
-    /// Takes those partitions that still have no owner, now that the members were read after their positions.
+    /// Acquires those partitions that still have no owner, now that the members were read after their positions.
     fn acquire_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
         let free = &self.update_share()?.free;
         read.retain(|(number, _)| free.binary_search(number).is_ok());
@@ -445,7 +467,10 @@ impl Group {
     }
 
     fn on_transacted(&mut self, mut done: Transacted) -> Result<(), ClientError> {
-        if !done.is_met && !matches!(&done.outcomes[..], [Outcome::Scanned(own)] if !own.entries.is_empty()) {
+        // A transaction whose conditions fail reads the key of this member.
+        let has_read_own_key =
+            matches!(&done.outcomes[..], [Outcome::Scanned(page)] if !page.entries.is_empty());
+        if !done.is_met && !has_read_own_key {
             return Err(ClientError::LeaseLost);
         }
         self.is_storing = false;
@@ -458,11 +483,15 @@ impl Group {
                 }
             }
             Step::Committing(operations, positions) => {
-                for position in positions.iter().filter(|_| done.is_met) {
-                    self.finished.remove(&position.partition().number);
-                    self.deliveries.drop_before(position);
+                if done.is_met {
+                    for position in &positions {
+                        self.finished.remove(&position.partition().number);
+                        self.deliveries.drop_before(position);
+                    }
+                    done.outcomes.truncate(operations);
+                } else {
+                    done.outcomes.clear();
                 }
-                done.outcomes.truncate(if done.is_met { operations } else { 0 });
                 self.outputs.push_back(GroupOutput::Committed(done));
             }
             Step::Leaving => self.end(Ok(())),
@@ -479,14 +508,14 @@ impl Group {
     /// Returns the share of this member, and stops reading what is beyond it.
     fn update_share(&mut self) -> Result<&Rebalance, ClientError> {
         if self.share.is_none() {
-            let (joined, own) = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
+            let own = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
             // The watch may lag behind the transactions of this member.
-            own.partitions = self.owned.keys().copied().collect();
-            let joined = *joined;
+            own.member.partitions = self.owned.keys().copied().collect();
+            let joined_at = own.joined_at;
             let by_age: SortedMap<_, _> =
-                self.members.values().map(|(at, member)| (*at, &member.partitions)).collect();
+                self.members.values().map(|known| (known.joined_at, &known.member.partitions)).collect();
             let owned: Vec<&BTreeSet<u32>> = by_age.values().copied().collect();
-            let share = share(self.partitions, &owned, by_age.range(..joined).count());
+            let share = share(self.partitions, &owned, by_age.range(..joined_at).count());
             for number in &share.surplus {
                 self.revoked.entry(*number).or_insert_with(|| {
                     self.outputs.push_back(GroupOutput::Stop(*number));
@@ -520,7 +549,7 @@ impl Group {
         let releasable =
             self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
         let releasable: Vec<u32> = releasable.take(positions_max()).map(|(number, _)| *number).collect();
-        if let Some((changes, position)) = self.requested_commit.take() {
+        if let Some(RequestedCommit { changes, position }) = self.requested_commit.take() {
             self.commit_with(changes, position);
         } else if !releasable.is_empty() {
             self.release(&releasable);
@@ -528,7 +557,9 @@ impl Group {
             self.commit_finished(None);
         } else if self.is_leaving {
             self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
-        } else if let (Some(first), Some(last)) = (free.first(), free.last()) {
+        } else if let Some(first) = free.first()
+            && let Some(last) = free.last()
+        {
             let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
             self.scan(range, Step::ReadingPositions(free));
         }
@@ -543,7 +574,7 @@ impl Group {
             others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
         let operations = changes.then.len();
         if !positions.is_empty() && operations + positions.len() > positions_max() {
-            self.requested_commit = Some((changes, position));
+            self.requested_commit = Some(RequestedCommit { changes, position });
             return self.commit_finished(own_partition);
         }
         positions.extend(position);
@@ -636,7 +667,10 @@ impl Machine for Group {
     }
 
     fn deadline(&self) -> Option<Instant> {
+        if !matches!(self.step, Step::Idle) {
+            return None;
+        }
         let commit = (!self.finished.is_empty()).then_some(self.commit_at);
-        matches!(self.step, Step::Idle).then(|| self.revoked.values().copied().chain(commit).min())?
+        self.revoked.values().copied().chain(commit).min()
     }
 }

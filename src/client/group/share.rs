@@ -20,7 +20,10 @@ pub(super) struct Rebalance {
 /// Returns the share of the member at `rank`. `owned` has the partitions of all members, the oldest member first.
 pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], rank: usize) -> Rebalance {
     let total = to_usize(partitions);
-    let quota = |rank: usize| total / owned.len() + usize::from(rank < total % owned.len());
+    let quota = |rank: usize| {
+        let base = total / owned.len();
+        if rank < total % owned.len() { base + 1 } else { base }
+    };
     let missing = |rank: usize| quota(rank).saturating_sub(owned[rank].range(..partitions).count());
     let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();
     let free = (0..partitions).filter(|number| !taken.contains(number));

@@ -115,21 +115,21 @@ impl Rule {
         if self == Rule::Shared { SHARED } else { EXCLUSIVE }
     }
 
-    /// Judges the queue, in its order. `position` is the index of the participant.
+    /// Returns what the participant at `position` of the ordered queue has to wait for.
     fn wait_condition(self, entries: &[(Bytes, Entry)], position: usize) -> WaitCondition {
-        let waits_unless =
-            |continues: bool| if continues { WaitCondition::Ready } else { WaitCondition::AnyChange };
         match self {
             // Each waits for the one before, so that a release wakes only one.
-            Rule::First => position
-                .checked_sub(1)
-                .map_or(WaitCondition::Ready, |before| WaitCondition::KeyDeleted(entries[before].0.clone())),
+            Rule::First => match entries[..position].last() {
+                Some((previous, _)) => WaitCondition::KeyDeleted(previous.clone()),
+                None => WaitCondition::Ready,
+            },
             Rule::Shared => {
                 let exclusive = entries[..position].iter().rfind(|(key, entry)| !shares(key, entry));
                 exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
             }
-            Rule::Permits(count) => waits_unless(position < count),
-            Rule::Participants(count) => waits_unless(entries.len() >= count),
+            Rule::Permits(count) if position < count => WaitCondition::Ready,
+            Rule::Participants(count) if entries.len() >= count => WaitCondition::Ready,
+            Rule::Permits(_) | Rule::Participants(_) => WaitCondition::AnyChange,
             Rule::Always => WaitCondition::Ready,
         }
     }
@@ -150,7 +150,7 @@ pub struct Place {
     prefix: String,
     key: Bytes,
     rule: Rule,
-    /// Key that says up to which place a barrier was open.
+    /// Key of the marker that says up to which entry a barrier was open.
     marker_key: Bytes,
     /// Index of the entry, once it was answered.
     token: Option<LogIndex>,
@@ -172,7 +172,7 @@ enum State {
     },
     /// Reads for which places the barrier was open. The queue is known up to an index.
     ReadingMarker(LogIndex),
-    /// Notes that the barrier was open at this index.
+    /// Writes the marker, because the barrier was open at this index.
     WritingMarker(LogIndex),
     Proceeding,
     /// The place is removed once all commands below this number have ended.
@@ -186,7 +186,7 @@ enum State {
         watch: Option<WatchPosition>,
         waits: bool,
     },
-    /// Removes the note that the barrier was open.
+    /// Removes the marker that says that the barrier was open.
     ClearingMarker,
     Finished,
 }
@@ -241,12 +241,14 @@ impl Place {
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaving { after } = &self.state else { return None };
-        let removal = || {
+        if numbers.oldest() < *after {
+            return None;
+        }
+        Some(
             Transaction::new()
                 .then(Operation::get(self.key.clone()))
-                .then(Operation::delete(self.key.clone()))
-        };
-        (numbers.oldest() >= *after).then(removal)
+                .then(Operation::delete(self.key.clone())),
+        )
     }
 
     /// Handles the result of the removal.
@@ -265,7 +267,7 @@ impl Place {
             done.outcomes.first(),
             Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
         );
-        was_there.then_some(()).ok_or(ClientError::LeaseLost)
+        if was_there { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
 
     /// Returns the next transaction to apply in the entry's session, if there is one.
@@ -273,10 +275,10 @@ impl Place {
     /// Pass its result to [`changed`](Place::changed).
     #[must_use]
     pub fn change(&self) -> Option<Transaction> {
-        let last = |last: LogIndex| Bytes::from(last.to_string());
+        let marker = |last: LogIndex| Bytes::from(last.to_string());
         match &self.state {
             State::WritingMarker(seen) => {
-                let put_marker = Operation::put(self.marker_key.clone(), last(self.last?));
+                let put_marker = Operation::put(self.marker_key.clone(), marker(self.last?));
                 Some(
                     Transaction::new()
                         .when(self.marker_key.clone(), Test::UnchangedAfter(*seen))
@@ -287,7 +289,7 @@ impl Place {
                 let clear = Operation::delete(self.marker_key.clone());
                 Some(
                     Transaction::new()
-                        .when(self.marker_key.clone(), Test::Value(last(self.last?)))
+                        .when(self.marker_key.clone(), Test::Value(marker(self.last?)))
                         .then(clear),
                 )
             }
@@ -437,7 +439,7 @@ impl Place {
         Ok(())
     }
 
-    /// Judges the queue as it was at an index, and waits for later changes if necessary.
+    /// Checks the rule against the queue as it was at an index, and waits for later changes if necessary.
     fn check_queue(&mut self, seen: LogIndex) -> Result<(), ClientError> {
         let position =
             self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
