@@ -4,6 +4,7 @@ use core::fmt::{Display, Write as _};
 use core::time::Duration;
 
 use super::{GossipSettings, PartitioningSettings, Settings, limits};
+use crate::node::StartOptions;
 use crate::quic::MemoryBudget;
 
 /// Lines of YAML. Text from users is quoted.
@@ -54,11 +55,11 @@ impl Settings {
     /// Paths appear as they were resolved against the directory of the original file.
     #[must_use]
     pub fn effective(&self) -> String {
-        self.effective_with(None, 0)
+        self.effective_with(&StartOptions::default())
     }
 
-    /// Does the same, with the scrub rate and the priority of the file, which are not among the settings.
-    pub(super) fn effective_with(&self, scrub_rate: Option<u64>, priority: u8) -> String {
+    /// Does the same, and includes the options that a file can set.
+    pub(super) fn effective_with(&self, options: &StartOptions) -> String {
         let mut lines = Lines::default();
         lines.section("cluster", |lines| {
             lines.line("node_id", &self.node_id);
@@ -94,8 +95,8 @@ impl Settings {
             lines.section("raft", |lines| {
                 self.write_raft(lines);
                 // Earlier releases reject the key, so it would prevent a rollback.
-                if priority > 0 {
-                    lines.line("priority", &priority);
+                if options.priority > 0 {
+                    lines.line("priority", &options.priority);
                 }
             });
             if let Some(gossip) = &self.gossip {
@@ -104,7 +105,7 @@ impl Settings {
             if let Some(partitioning) = &self.partitioning {
                 lines.section("partitioning", |lines| {
                     write_partitioning(partitioning, lines);
-                    if let Some(rate) = &scrub_rate {
+                    if let Some(rate) = &options.scrub_rate {
                         lines.line("scrub_bytes_per_s", rate);
                     }
                 });

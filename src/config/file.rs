@@ -170,7 +170,14 @@ impl NodeFile {
     /// Returns an equivalent file that spells out the defaults, as `rivven-cluster check` prints it.
     #[must_use]
     pub fn effective(&self) -> String {
-        self.settings.effective_with(Some(self.scrub_rate.unwrap_or(SCRUB_RATE)), self.priority)
+        let mut options = self.configured_options();
+        options.scrub_rate.get_or_insert(SCRUB_RATE);
+        self.settings.effective_with(&options)
+    }
+
+    /// Returns the options that the file has set, as the public fields have them now.
+    fn configured_options(&self) -> StartOptions {
+        StartOptions { priority: self.priority, scrub_rate: self.scrub_rate, ..StartOptions::default() }
     }
 
     /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
@@ -184,7 +191,7 @@ impl NodeFile {
         let wrong =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
-        let Parsed { mut settings, scrub_rate, priority, warnings } =
+        let Parsed { mut settings, options, warnings } =
             Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
         let completed = settings.complete(path);
         // With peers, a wildcard would be an error.
@@ -196,8 +203,8 @@ impl NodeFile {
             runnable,
             founds: false,
             authority: path.with_file_name(AUTHORITY),
-            scrub_rate,
-            priority,
+            scrub_rate: options.scrub_rate,
+            priority: options.priority,
             operator: completed
                 .certs
                 .as_ref()
@@ -299,23 +306,14 @@ impl NodeFile {
     pub(super) fn node_settings(&self, credentials: Credentials, is_first_node: bool) -> NodeSettings {
         let builder =
             prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
-        NodeSettings {
-            options: StartOptions {
-                founding: self.founding(),
-                lineage: self.expected_lineage(),
-                priority: self.priority,
-                scrub_rate: self.scrub_rate,
-                virtual_nodes: self
-                    .settings
-                    .partitioning
-                    .as_ref()
-                    .map(|given| given.virtual_nodes)
-                    .filter(|count| *count <= VIRTUAL_NODES_MAX),
-                first_election: None,
-            },
-            shared: Some(template::shared(&self.settings)),
-            ..builder.into()
-        }
+        let virtual_nodes = self.settings.partitioning.as_ref().map(|given| given.virtual_nodes);
+        let options = StartOptions {
+            founding: self.founding(),
+            lineage: self.expected_lineage(),
+            virtual_nodes: virtual_nodes.filter(|count| *count <= VIRTUAL_NODES_MAX),
+            ..self.configured_options()
+        };
+        NodeSettings { options, shared: Some(template::shared(&self.settings)), ..builder.into() }
     }
 
     /// Reads the certificates, and the request for the first token of a new cluster.

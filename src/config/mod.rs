@@ -51,7 +51,7 @@ use serde_saphyr::{Location, Spanned};
 
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, is_binary, redact};
-use crate::node::Limits;
+use crate::node::{Limits, StartOptions};
 use crate::quic::ConnectionLimits;
 use crate::raft::Timing;
 use crate::swim;
@@ -242,24 +242,25 @@ struct Gossip {
     suspect_timeout_ms: Option<Spanned<u64>>,
 }
 
-/// Everything in a configuration file. [`Settings`] cannot grow, so later keys are beside it.
+/// Everything in a configuration file.
 struct Parsed {
     settings: Settings,
-    scrub_rate: Option<u64>,
-    priority: u8,
+    /// The keys that [`Settings`] has no field for, because it cannot grow.
+    options: StartOptions,
     warnings: Vec<String>,
 }
 
 impl Parsed {
     fn read(text: &str, folder: &Path) -> Result<Parsed, ConfigError> {
         let cluster = read(text)?.cluster;
-        let scrub_rate = cluster
-            .partitioning
-            .as_ref()
-            .and_then(|section| section.scrub_bytes_per_s.as_ref().map(|rate| rate.value));
-        let priority = cluster.raft.priority;
+        let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s.as_ref());
+        let options = StartOptions {
+            priority: cluster.raft.priority,
+            scrub_rate: scrub_rate.map(|rate| rate.value),
+            ..StartOptions::default()
+        };
         let warnings = notes::of_keys(&cluster);
-        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, scrub_rate, priority, warnings })
+        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, options, warnings })
     }
 }
 

@@ -196,8 +196,8 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn spelled_out(text: &str) -> Option<String> {
-    let Parsed { settings, scrub_rate, priority, .. } = Parsed::read(text, Path::new("")).ok()?;
-    Some(settings.effective_with(scrub_rate, priority))
+    let Parsed { settings, options, .. } = Parsed::read(text, Path::new("")).ok()?;
+    Some(settings.effective_with(&options))
 }
 
 /// Returns whether the file has a line for this key, so that setting it adds none.
