@@ -21,7 +21,7 @@ pub(crate) enum NoOwnAddress {
     #[error("this host has no route to its peers")]
     NoRoute,
     #[error("no name of a peer resolves, and this host lacks the address that its cluster knows")]
-    Gone,
+    KnownAddressMissing,
     #[error("no peer shows which address of this host to use ({})", list(.0))]
     SeveralInterfaces(BTreeSet<IpAddr>),
     #[error("this host has no address that other hosts can use")]
@@ -50,15 +50,15 @@ pub(crate) fn derive<'a>(
         }
         Some(found.into_iter().filter_map(source_to).filter(listens_at).collect())
     };
-    let all = if_addrs::get_if_addrs().unwrap_or_default();
-    let having = |is_up| {
-        let interfaces = all.iter().filter(move |interface| interface.is_oper_up() == is_up);
+    let all_interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let interfaces_with_state = |is_up| {
+        let interfaces = all_interfaces.iter().filter(move |interface| interface.is_oper_up() == is_up);
         interfaces.map(if_addrs::Interface::ip).filter(listens_at).collect()
     };
     let host = Host {
         routes: peers.into_iter().map(sources_to).collect(),
-        interfaces: having(true),
-        down: having(false),
+        interfaces: interfaces_with_state(true),
+        down: interfaces_with_state(false),
         members: members.iter().filter(|member| member.port() == bind.port()).map(SocketAddr::ip).collect(),
     };
     host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
@@ -109,7 +109,7 @@ impl Host {
         let usable =
             |sources: &BTreeSet<IpAddr>| BTreeSet::from_iter(sources.iter().filter(is_usable).copied());
         let own = usable(&self.interfaces);
-        let known = only(&own.intersection(&self.members).copied().collect());
+        let known = sole_address(&own.intersection(&self.members).copied().collect());
         if known.is_none()
             && let Some(down) = self.down.intersection(&self.members).next()
         {
@@ -122,7 +122,7 @@ impl Host {
         let has_all_routes = routes.len() == self.routes.len();
         if let Some(common) = &common
             && known.is_none_or(|known| has_all_routes && !common.contains(&known))
-            && let Some(routed) = only(common)
+            && let Some(routed) = sole_address(common)
         {
             return Ok(routed);
         }
@@ -135,13 +135,13 @@ impl Host {
         if self.routes.iter().flatten().any(BTreeSet::is_empty) {
             Err(NoOwnAddress::NoRoute)
         } else if self.members.len() > 1 {
-            Err(NoOwnAddress::Gone)
+            Err(NoOwnAddress::KnownAddressMissing)
         } else if own.is_empty() {
             Err(NoOwnAddress::NoInterface)
         } else {
             // The names of the peers may fail to resolve because the link to them is down.
             let candidates = if self.routes.is_empty() { own.clone() } else { &own | &usable(&self.down) };
-            match only(&candidates) {
+            match sole_address(&candidates) {
                 Some(ip) if own.contains(&ip) => Ok(ip),
                 Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
             }
@@ -150,7 +150,7 @@ impl Host {
 }
 
 /// Returns the only address of the lowest IP version among these.
-fn only(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+fn sole_address(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
     let first = addresses.first()?;
     let same_version = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4());
     (same_version.count() == 1).then_some(*first)

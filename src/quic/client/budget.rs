@@ -82,7 +82,7 @@ impl MemoryShare {
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = self.nothing();
         if bytes > 0 {
-            let _turn = self.0.turn.lock().await;
+            let _guard = self.0.turn.lock().await;
             while !reservation.resize_within(bytes, 1, true) {
                 self.0.has_shrunk.notified().await;
             }
@@ -92,7 +92,7 @@ impl MemoryShare {
 
     /// Reserves room for reading ahead, if there is any that no other read waits for.
     pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
-        let _turn = self.0.turn.try_lock().ok()?;
+        let _guard = self.0.turn.try_lock().ok()?;
         let mut reservation = self.nothing();
         reservation.resize_within(bytes, 1, false).then_some(reservation)
     }

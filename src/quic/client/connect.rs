@@ -39,10 +39,10 @@ impl Client {
             return Err(EndpointError::NoAddress);
         }
         let timeouts = Timeouts::of_client(config.timeout);
-        let (endpoint, renewable) =
+        let (endpoint, reloadable) =
             endpoint::open_with(environment, credentials, &EndpointRole::Client, timeouts)?;
         let renewal = CertificateReloader::default();
-        renewal.add(renewable);
+        renewal.add(reloadable);
         let connections =
             Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, renewal.clone());
         Ok(Client::over(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))

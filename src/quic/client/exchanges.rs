@@ -82,7 +82,7 @@ impl Exchanges {
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
     pub(super) fn progressed(&self, address: &PeerName) -> Option<Instant> {
         let whole = lock(&self.link(Direction::Read, address).state).progressed;
-        whole.max(self.client.continued(address, Traffic::Exchanges(Direction::Read)))
+        whole.max(self.client.progressed_at(address, Traffic::Exchanges(Direction::Read)))
     }
 
     /// Sends a question to a node once, in an exchange or alone.

@@ -179,7 +179,7 @@ impl Dialer {
         let (node, stream) = loop {
             match self.connect(true).await {
                 Ok(connected) => break connected,
-                Err(_) => sleep(rotation::RETRY_PAUSE).await,
+                Err(_) => sleep(rotation::RETRY_DELAY).await,
             }
         };
         if let Some(slot) = slot.upgrade() {
@@ -191,11 +191,11 @@ impl Dialer {
         let Dialer { endpoint, address, cluster, expectations } = self;
         let generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster).await?;
-        let identity = identify(&connection, cluster).map_err(|hang_up| hang_up.to_string())?;
+        let identity = identify(&connection, cluster).map_err(|close_reason| close_reason.to_string())?;
         let Caller::Node(node) = identity.caller else {
-            let hang_up = CloseReason::NotANode(identity.to_string());
-            hang_up.close(&connection);
-            return Err(hang_up.to_string().into());
+            let close_reason = CloseReason::NotANode(identity.to_string());
+            close_reason.close(&connection);
+            return Err(close_reason.to_string().into());
         };
         let trusted = endpoint
             .trust

@@ -14,7 +14,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::connection::dial::DialError;
-use crate::quic::connection::trust::Trusted;
+use crate::quic::connection::trust::TrustedPeer;
 use crate::quic::connection::{
     FrameReader, FrameWriter, GOODBYE_ID, WriterQueue, was_rejected_before_request,
     was_rejected_for_certificate,
@@ -42,7 +42,7 @@ struct Owner {
 /// What the streams of one connection share.
 struct Path {
     connection: Connection,
-    turns: WriterQueue,
+    writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake.
     generation: u64,
     /// Ends the tasks that would keep an unused connection open.
@@ -60,7 +60,7 @@ struct Shared {
     /// Wakes the first of them.
     has_room: Notify,
     /// Time at which more of a long answer has last arrived.
-    continued: Arc<Mutex<Option<Instant>>>,
+    progressed_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// Requests that wait for their answers.
@@ -80,12 +80,12 @@ impl RequestStream {
     /// Opens the first stream of a connection, which is closed as soon as its node is no longer trusted.
     pub(super) async fn open(
         connection: Connection,
-        mut node: Trusted,
+        mut node: TrustedPeer,
         generation: u64,
     ) -> Result<RequestStream, DialError> {
-        let turns = WriterQueue::default();
+        let writer_queue = WriterQueue::default();
         let is_unused = Signal::new(false).set_on_drop(true);
-        let path = Path { connection: connection.clone(), turns, generation, is_unused };
+        let path = Path { connection: connection.clone(), writer_queue, generation, is_unused };
         let stream = RequestStream::open_on(Arc::new(path), 0).await?;
         stream.spawn(async move { node.lost().await.close(&connection) });
         Ok(stream)
@@ -122,9 +122,9 @@ impl RequestStream {
         let (stream, replies) = path.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.turns.clone(), None)));
+        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.writer_queue.clone(), None)));
         let replies = FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX);
-        spawn(Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.continued))));
+        spawn(Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.progressed_at))));
         Ok(RequestStream(Arc::new(Owner { path, shared })))
     }
 
@@ -139,8 +139,8 @@ impl RequestStream {
     }
 
     /// Returns the time at which more of a long answer has last arrived.
-    pub(super) fn continued(&self) -> Option<Instant> {
-        *lock(&self.0.shared.continued)
+    pub(super) fn progressed_at(&self) -> Option<Instant> {
+        *lock(&self.0.shared.progressed_at)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
@@ -242,7 +242,7 @@ impl Shared {
 
     /// Waits until the buffer has room, behind the callers that wait already.
     async fn room(&self) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.turn.lock().await;
         while self.is_full() {
             self.has_room.notified().await;
         }

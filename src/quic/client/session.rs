@@ -237,7 +237,7 @@ impl ClientSession {
 
     /// Assigns the next number as soon as one is available.
     async fn begin(&self, is_again: bool) -> Result<InFlightGuard<'_>, ClientError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.turn.lock().await;
         loop {
             let freed = self.freed.notified();
             let number = lock(&self.numbers).begin(is_again)?;

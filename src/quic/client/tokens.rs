@@ -173,11 +173,11 @@ impl Client {
     /// Asks the node of this process whether a joining node may apply, and which member it would replace.
     pub(in crate::quic) async fn preview(
         &self,
-        newcomer: JoiningNode,
+        joiner: JoiningNode,
     ) -> Result<Option<ReplacedMember>, TokenError> {
         let own = self.shared.own_node.get().ok_or_else(|| ClientError::Unavailable("no node".to_owned()))?;
         let reply = self
-            .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(newcomer)).into())
+            .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(joiner)).into())
             .await?;
         let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
         match reply.node_answer() {

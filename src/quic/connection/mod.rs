@@ -36,7 +36,7 @@ use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
 
 /// Maximum number of bytes that are read or written at once. A timeout applies to each such chunk of a frame.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Number of bytes per stream that may be in memory without being counted by the quota.
 const UNCOUNTED_BYTES: usize = 4 * 1024;
 
@@ -163,7 +163,7 @@ const HANDSHAKE_POLL_MAX: Duration = Duration::from_millis(10);
 /// Waits until the node has accepted our certificate.
 ///
 /// A TLS 1.3 client may send data before that, and the data would be lost if the node rejects the certificate.
-pub(super) async fn accepted(connection: Connection) -> Result<Connection, ConnectionError> {
+pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connection, ConnectionError> {
     while connection.stats().frame_rx.handshake_done == 0 {
         let interval = (connection.rtt() / 4).clamp(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX);
         if let Ok(error) = timeout(interval, connection.closed()).await {
@@ -196,37 +196,37 @@ pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
     /// Maximum size of a frame's body in bytes.
-    longest: usize,
+    body_bytes_max: usize,
     /// Maximum time for each chunk of a frame that has begun.
-    patience: Duration,
+    chunk_timeout: Duration,
     /// Deadline for the current chunk; `None` until its first byte has arrived.
-    due: Option<Instant>,
+    deadline: Option<Instant>,
     /// Memory reserved for a long frame; `None` if memory is not counted. It is reserved for the whole frame at once.
     /// Otherwise many unfinished frames could wait for each other's memory.
     reservation: Option<Reservation>,
     /// Size of the last frame in bytes.
-    last: usize,
+    last_frame_bytes: usize,
     /// Receives the time at which more of an incomplete frame has last arrived.
-    continued: Option<Arc<Mutex<Option<Instant>>>>,
+    progressed_at: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
 impl FrameReader {
-    pub(super) fn new(stream: RecvStream, patience: Duration, longest: usize) -> FrameReader {
+    pub(super) fn new(stream: RecvStream, chunk_timeout: Duration, body_bytes_max: usize) -> FrameReader {
         FrameReader {
             stream,
             buffer: BytesMut::new(),
-            longest,
-            patience,
-            due: None,
+            body_bytes_max,
+            chunk_timeout,
+            deadline: None,
             reservation: None,
-            last: 0,
-            continued: None,
+            last_frame_bytes: 0,
+            progressed_at: None,
         }
     }
 
-    /// Records in `continued` when more of a long frame has arrived.
-    pub(super) fn with_progress(self, continued: Arc<Mutex<Option<Instant>>>) -> FrameReader {
-        FrameReader { continued: Some(continued), ..self }
+    /// Records in `progressed_at` when more of a long frame has arrived.
+    pub(super) fn with_progress(self, progressed_at: Arc<Mutex<Option<Instant>>>) -> FrameReader {
+        FrameReader { progressed_at: Some(progressed_at), ..self }
     }
 
     /// Counts the memory of long frames in `reservation`, and waits for room before it reads them.
@@ -237,8 +237,8 @@ impl FrameReader {
     /// Returns the memory reserved for the last frame, and the frame's size; `None` if memory is not counted. Nothing
     /// is reserved for a short frame yet.
     pub(super) fn take_last_reservation(&mut self) -> Option<(Reservation, usize)> {
-        let last = self.last;
-        self.reservation.as_mut().map(|reservation| (reservation.split_all(), last))
+        let frame_bytes = self.last_frame_bytes;
+        self.reservation.as_mut().map(|reservation| (reservation.split_all(), frame_bytes))
     }
 
     /// Waits for the next frame; returns `None` when the stream has ended or was reset.
@@ -249,17 +249,17 @@ impl FrameReader {
             let length = self.buffer.len();
             match wire::decode(&mut self.buffer)? {
                 Decoded::Frame(frame) => {
-                    self.forget(length);
+                    self.on_frame_removed(length);
                     return Ok(Some(frame));
                 }
                 Decoded::Skipped { kind } => {
-                    self.forget(length);
+                    self.on_frame_removed(length);
                     drop(self.take_last_reservation());
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
                 Decoded::Incomplete { missing } => {
-                    if length + missing > self.longest + HEADER_BYTES {
-                        return Err(CloseReason::TooLong(self.longest));
+                    if length + missing > self.body_bytes_max + HEADER_BYTES {
+                        return Err(CloseReason::TooLong(self.body_bytes_max));
                     }
                     let is_open = self.read(missing).await?;
                     if !is_open {
@@ -272,10 +272,10 @@ impl FrameReader {
 
     /// Updates the state after a frame was removed from a buffer of this length. Replaces an empty buffer, which
     /// would keep the memory of its longest frame.
-    fn forget(&mut self, length: usize) {
-        self.due = None;
-        self.last = length - self.buffer.len();
-        if self.buffer.is_empty() && length > PIECE_BYTES {
+    fn on_frame_removed(&mut self, length: usize) {
+        self.deadline = None;
+        self.last_frame_bytes = length - self.buffer.len();
+        if self.buffer.is_empty() && length > CHUNK_BYTES {
             self.buffer = BytesMut::new();
         }
     }
@@ -283,35 +283,35 @@ impl FrameReader {
     /// Waits for memory for the whole frame, and for some of its missing bytes. Returns `false` if the stream has
     /// ended.
     async fn read(&mut self, missing: usize) -> Result<bool, CloseReason> {
-        let whole = self.buffer.len() + missing;
-        if whole > UNCOUNTED_BYTES
+        let frame_bytes = self.buffer.len() + missing;
+        if frame_bytes > UNCOUNTED_BYTES
             && let Some(reservation) = &mut self.reservation
         {
-            let due = *self.due.get_or_insert_with(|| Instant::now() + self.patience);
-            let grown = timeout_at(due, reservation.grow_to(whole)).await;
-            grown.map_err(|_| CloseReason::NoRoom(self.patience))?;
+            let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
+            let grown = timeout_at(deadline, reservation.grow_to(frame_bytes)).await;
+            grown.map_err(|_| CloseReason::NoRoom(self.chunk_timeout))?;
         }
-        let most = if self.reservation.is_some() {
-            missing.clamp(UNCOUNTED_BYTES, PIECE_BYTES)
+        let read_bytes_max = if self.reservation.is_some() {
+            missing.clamp(UNCOUNTED_BYTES, CHUNK_BYTES)
         } else {
-            PIECE_BYTES
+            CHUNK_BYTES
         };
-        let read = self.stream.read_chunk(most, true);
+        let read = self.stream.read_chunk(read_bytes_max, true);
         let read = if self.buffer.is_empty() {
             read.await
         } else {
-            let due = *self.due.get_or_insert_with(|| Instant::now() + self.patience);
-            timeout_at(due, read).await.map_err(|_| CloseReason::Stalled(self.patience))?
+            let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
+            timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
         };
         let Ok(Some(chunk)) = read else { return Ok(false) };
-        let completes_chunk = (self.buffer.len() % PIECE_BYTES) + chunk.bytes.len() >= PIECE_BYTES;
+        let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + chunk.bytes.len() >= CHUNK_BYTES;
         if completes_chunk {
-            self.due = None;
+            self.deadline = None;
         }
         if !self.buffer.is_empty()
-            && let Some(continued) = &self.continued
+            && let Some(progressed_at) = &self.progressed_at
         {
-            *lock(continued) = Some(Instant::now());
+            *lock(progressed_at) = Some(Instant::now());
         }
         self.buffer.extend_from_slice(&chunk.bytes);
         Ok(true)

@@ -48,7 +48,7 @@ impl Resolver for SystemResolver {
 }
 
 /// Time after which a dial uses earlier addresses instead of waiting for new ones.
-const LATE: Duration = Duration::from_millis(300);
+const STALE_FALLBACK_DELAY: Duration = Duration::from_millis(300);
 /// Time after which a lookup is abandoned. A system with three name servers asks each of them twice in this time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -56,13 +56,13 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
 /// The names that an endpoint has looked up.
-pub(in crate::quic) struct Names {
+pub(in crate::quic) struct NameCache {
     resolver: Arc<dyn Resolver>,
-    looked_up: Mutex<SortedMap<PeerName, Name>>,
+    cache: Mutex<SortedMap<PeerName, CacheEntry>>,
 }
 
 #[derive(Default)]
-struct Name {
+struct CacheEntry {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
     /// The lookup in progress.
@@ -83,9 +83,9 @@ pub(in crate::quic) struct Resolved {
     pub(in crate::quic) lookup_error: Option<Arc<io::Error>>,
 }
 
-impl Names {
-    pub(super) fn new(resolver: Arc<dyn Resolver>) -> Names {
-        Names { resolver, looked_up: Mutex::default() }
+impl NameCache {
+    pub(super) fn new(resolver: Arc<dyn Resolver>) -> NameCache {
+        NameCache { resolver, cache: Mutex::default() }
     }
 
     /// Returns the current addresses of a name, or those of the last answer if there is none in time.
@@ -103,7 +103,7 @@ impl Names {
             answer.await
         } else {
             let late = || Err(Arc::new(io::Error::other("no name server has answered yet")));
-            timeout(LATE, answer).await.unwrap_or_else(|_| late())
+            timeout(STALE_FALLBACK_DELAY, answer).await.unwrap_or_else(|_| late())
         };
         match answer {
             Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
@@ -114,38 +114,39 @@ impl Names {
 
     /// Begins a lookup, or joins the one in progress.
     fn look_up(self: &Arc<Self>, name: &PeerName) -> Lookup {
-        let mut looked_up = lock(&self.looked_up);
-        let known = looked_up.entry(name.clone()).or_default();
+        let mut cache = lock(&self.cache);
+        let entry = cache.entry(name.clone()).or_default();
         // A lookup whose resolver has panicked has ended without being recorded.
-        if let Some(lookup) = known.lookup.clone().filter(|lookup| lookup.get().is_none()) {
-            return Lookup { result: lookup, cached: known.addresses.clone() };
+        if let Some(lookup) = entry.lookup.clone().filter(|lookup| lookup.get().is_none()) {
+            return Lookup { result: lookup, cached: entry.addresses.clone() };
         }
         let lookup = Signal::new(None);
-        let mut ends = lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
-        known.lookup = Some(lookup.clone());
+        let mut result_guard =
+            lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
+        entry.lookup = Some(lookup.clone());
         let names = Arc::clone(self);
         let answer = self.resolver.resolve(name);
         let name = name.clone();
-        let cached = known.addresses.clone();
-        drop(looked_up);
+        let cached = entry.addresses.clone();
+        drop(cache);
         spawn(async move {
             let answer = timeout(LOOKUP_TIMEOUT, answer).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
             let answer = answer.map_err(Arc::new);
-            names.note(name, &answer);
-            ends.value = Some(answer);
-            drop(ends);
+            names.record_result(name, &answer);
+            result_guard.value = Some(answer);
+            drop(result_guard);
         });
         Lookup { result: lookup, cached }
     }
 
-    fn note(&self, name: PeerName, answer: &LookupResult) {
-        let mut looked_up = lock(&self.looked_up);
-        let known = looked_up.entry(name).or_default();
-        known.lookup = None;
+    fn record_result(&self, name: PeerName, answer: &LookupResult) {
+        let mut cache = lock(&self.cache);
+        let entry = cache.entry(name).or_default();
+        entry.lookup = None;
         if let Ok(addresses) = answer
             && !addresses.is_empty()
         {
-            known.addresses.clone_from(addresses);
+            entry.addresses.clone_from(addresses);
         }
     }
 }
@@ -178,9 +179,9 @@ mod tests {
         }
     }
 
-    fn names(down_for: u64) -> Arc<Names> {
+    fn names(down_for: u64) -> Arc<NameCache> {
         let until = Instant::now() + Duration::from_secs(down_for);
-        Arc::new(Names::new(Arc::new(OneIsDown { lookups: AtomicU64::new(0), until })))
+        Arc::new(NameCache::new(Arc::new(OneIsDown { lookups: AtomicU64::new(0), until })))
     }
 
     fn last_byte(found: &Resolved) -> u8 {
@@ -207,7 +208,7 @@ mod tests {
         names.resolve(&name).await.unwrap();
         let began = Instant::now();
         let found = names.resolve(&name).await.unwrap();
-        assert_eq!((last_byte(&found), began.elapsed()), (0, LATE));
+        assert_eq!((last_byte(&found), began.elapsed()), (0, STALE_FALLBACK_DELAY));
         assert!(found.lookup_error.is_some());
         sleep(Duration::from_secs(5)).await;
         let found = names.resolve(&name).await.unwrap();
@@ -229,7 +230,7 @@ mod tests {
             }
         }
         let resolver = Arc::new(Scripted(Mutex::new(Err(TimedOut))));
-        let names = Arc::new(Names::new(resolver.clone()));
+        let names = Arc::new(NameCache::new(resolver.clone()));
         let name = "node1:9093".parse().unwrap();
         let found = || Ok(vec![SocketAddr::from(([10, 0, 0, 1], 9093))]);
         for (answer, expected) in [

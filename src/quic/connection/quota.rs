@@ -18,7 +18,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
 /// Maximum amount that a smaller reservation keeps until all of it is released, because each release takes time.
-const KEPT_MAX: usize = 1024;
+const SLACK_MAX: usize = 1024;
 
 /// Key of a holder: all callers with the same rights and the same address share one quota.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -42,13 +42,13 @@ pub(in crate::quic) struct Quota {
     size: usize,
     usage: Mutex<QuotaUsage>,
     /// Metric that shows the amount in use.
-    shown: Gauge,
+    gauge: Gauge,
 }
 
 #[derive(Default)]
 struct QuotaUsage {
-    all: usize,
-    by: SortedMap<QuotaKey, usize>,
+    total: usize,
+    by_holder: SortedMap<QuotaKey, usize>,
     /// Pending reservations, in order of arrival.
     waiting: SortedMap<u64, Waiter>,
     last_waiter: u64,
@@ -68,10 +68,10 @@ pub(in crate::quic) struct Reservation {
 }
 
 impl Quota {
-    /// Creates a quota of this size; `shown` reports the amount in use.
-    pub(in crate::quic) fn new(size: usize, shown: Gauge) -> Arc<Quota> {
-        shown.set(0);
-        Arc::new(Quota { size, usage: Mutex::default(), shown })
+    /// Creates a quota of this size; `gauge` reports the amount in use.
+    pub(in crate::quic) fn new(size: usize, gauge: Gauge) -> Arc<Quota> {
+        gauge.set(0);
+        Arc::new(Quota { size, usage: Mutex::default(), gauge })
     }
 
     /// Creates an empty reservation for this holder.
@@ -79,50 +79,50 @@ impl Quota {
         Reservation { quota: Arc::clone(self), holder, amount: 0 }
     }
 
-    fn show(&self, all: usize) {
-        self.shown.set(saturating_u32(all));
+    fn update_gauge(&self, total: usize) {
+        self.gauge.set(saturating_u32(total));
     }
 }
 
 impl QuotaUsage {
     /// Checks whether this holder may reserve `amount` more, in a quota of this size.
-    fn has_room(&self, size: usize, holder: QuotaKey, amount: usize) -> bool {
-        let Some(left) = (size - self.all).checked_sub(amount) else { return false };
+    fn has_capacity(&self, size: usize, holder: QuotaKey, amount: usize) -> bool {
+        let Some(free) = (size - self.total).checked_sub(amount) else { return false };
         // Up to half of the quota, no share can be too large.
-        if self.all + amount <= left {
+        if self.total + amount <= free {
             return true;
         }
-        let held = self.by.get(&holder).copied().unwrap_or_default();
-        held == 0 || held.saturating_add(amount) <= left
+        let held = self.by_holder.get(&holder).copied().unwrap_or_default();
+        held == 0 || held.saturating_add(amount) <= free
     }
 
-    fn take(&mut self, holder: QuotaKey, amount: usize) {
-        self.all += amount;
-        *self.by.entry(holder).or_default() += amount;
+    fn acquire(&mut self, holder: QuotaKey, amount: usize) {
+        self.total += amount;
+        *self.by_holder.entry(holder).or_default() += amount;
     }
 
-    fn give_back(&mut self, holder: QuotaKey, amount: usize) {
-        self.all -= amount;
-        if let Some(held) = self.by.get_mut(&holder) {
+    fn release(&mut self, holder: QuotaKey, amount: usize) {
+        self.total -= amount;
+        if let Some(held) = self.by_holder.get_mut(&holder) {
             *held -= amount;
             if *held == 0 {
-                self.by.remove(&holder);
+                self.by_holder.remove(&holder);
             }
         }
     }
 
     /// Grants pending reservations that now fit, and wakes their tasks. Skips those that were cancelled.
-    fn serve(&mut self, size: usize) {
+    fn grant_waiting(&mut self, size: usize) {
         let waiting: Vec<_> =
             self.waiting.iter().map(|(number, waiter)| (*number, waiter.holder, waiter.amount)).collect();
         for (number, holder, amount) in waiting {
-            if !self.has_room(size, holder, amount) {
+            if !self.has_capacity(size, holder, amount) {
                 continue;
             }
             if let Some(waiter) = self.waiting.remove(&number)
                 && waiter.wake.send(()).is_ok()
             {
-                self.take(holder, amount);
+                self.acquire(holder, amount);
             }
         }
     }
@@ -135,20 +135,20 @@ struct PendingReservation<'a> {
     holder: QuotaKey,
     amount: usize,
     woken: oneshot::Receiver<()>,
-    is_over: bool,
+    is_complete: bool,
 }
 
 impl Drop for PendingReservation<'_> {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.is_complete {
             return;
         }
         let mut usage = lock(&self.quota.usage);
         if usage.waiting.remove(&self.number).is_none() {
             // The reservation was granted while the waiting task was being cancelled.
-            usage.give_back(self.holder, self.amount);
-            usage.serve(self.quota.size);
-            self.quota.show(usage.all);
+            usage.release(self.holder, self.amount);
+            usage.grant_waiting(self.quota.size);
+            self.quota.update_gauge(usage.total);
         }
     }
 }
@@ -157,11 +157,11 @@ impl Reservation {
     /// Reserves `amount` more; returns `false` if this holder cannot get it now.
     pub(in crate::quic) fn try_grow(&mut self, amount: usize) -> bool {
         let mut usage = lock(&self.quota.usage);
-        if !usage.has_room(self.quota.size, self.holder, amount) {
+        if !usage.has_capacity(self.quota.size, self.holder, amount) {
             return false;
         }
-        usage.take(self.holder, amount);
-        self.quota.show(usage.all);
+        usage.acquire(self.holder, amount);
+        self.quota.update_gauge(usage.total);
         self.amount += amount;
         true
     }
@@ -180,21 +180,21 @@ impl Reservation {
             let number = usage.last_waiter;
             usage.waiting.insert(number, Waiter { holder, amount: more, wake });
             // A release between the failed attempt and this registration woke no task, so try again.
-            usage.serve(self.quota.size);
-            PendingReservation { quota: &self.quota, number, holder, amount: more, woken, is_over: false }
+            usage.grant_waiting(self.quota.size);
+            PendingReservation { quota: &self.quota, number, holder, amount: more, woken, is_complete: false }
         };
         let _ = (&mut waiting.woken).await;
-        waiting.is_over = true;
+        waiting.is_complete = true;
         drop(waiting);
         self.amount += more;
     }
 
-    /// Changes the reservation to `amount`, or keeps up to [`KEPT_MAX`] more; returns `false` if there is no room.
-    pub(in crate::quic) fn fit(&mut self, amount: usize) -> bool {
+    /// Changes the reservation to `amount`, or keeps up to [`SLACK_MAX`] more; returns `false` if there is no room.
+    pub(in crate::quic) fn try_resize(&mut self, amount: usize) -> bool {
         match amount.checked_sub(self.amount) {
             Some(0) => true,
             Some(more) => self.try_grow(more),
-            None if self.amount - amount <= KEPT_MAX => true,
+            None if self.amount - amount <= SLACK_MAX => true,
             None => {
                 drop(self.split(self.amount - amount));
                 true
@@ -228,9 +228,9 @@ impl Drop for Reservation {
             return;
         }
         let mut usage = lock(&self.quota.usage);
-        usage.give_back(self.holder, self.amount);
-        usage.serve(self.quota.size);
-        self.quota.show(usage.all);
+        usage.release(self.holder, self.amount);
+        usage.grant_waiting(self.quota.size);
+        self.quota.update_gauge(usage.total);
     }
 }
 
@@ -266,8 +266,8 @@ mod tests {
         assert_eq!(take_all(&quota, 2).len(), 4);
         drop(first);
         assert_eq!(take_all(&quota, 2).len(), 8);
-        assert_eq!(lock(&quota.usage).all, 0);
-        assert!(lock(&quota.usage).by.is_empty(), "a holder without a share is forgotten");
+        assert_eq!(lock(&quota.usage).total, 0);
+        assert!(lock(&quota.usage).by_holder.is_empty(), "a holder without a share is forgotten");
     }
 
     #[test]
@@ -293,19 +293,19 @@ mod tests {
         assert!(reservation.try_grow(30));
         let part = reservation.split(20);
         drop(reservation);
-        assert_eq!(lock(&quota.usage).all, 20);
+        assert_eq!(lock(&quota.usage).total, 20);
         drop(part);
-        assert_eq!(lock(&quota.usage).all, 0);
+        assert_eq!(lock(&quota.usage).total, 0);
     }
 
     #[test]
     fn fit_reserves_the_amount_with_bounded_slack() {
         let quota = Quota::new(100_000, Gauge::noop());
         let mut reservation = quota.reservation_for(holder(1));
-        for (amount, reserved) in [(5000, 5000), (5000 - KEPT_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
+        for (amount, reserved) in [(5000, 5000), (5000 - SLACK_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
         {
-            assert!(reservation.fit(amount));
-            assert_eq!(lock(&quota.usage).all, reserved);
+            assert!(reservation.try_resize(amount));
+            assert_eq!(lock(&quota.usage).total, reserved);
         }
     }
 
@@ -354,13 +354,13 @@ mod tests {
         drop(held.split(2));
         assert!(!is_done(&mut waits_for_much).await, "three are held, and five do not fit beside them");
         assert!(is_done(&mut waits_for_little).await);
-        assert_eq!(lock(&quota.usage).all, 5);
+        assert_eq!(lock(&quota.usage).total, 5);
         drop(held);
         assert!(!is_done(&mut waits_for_much).await);
         drop(waits_for_little);
         drop(little);
         assert!(is_done(&mut waits_for_much).await);
-        assert_eq!(lock(&quota.usage).all, 5);
+        assert_eq!(lock(&quota.usage).total, 5);
         assert!(lock(&quota.usage).waiting.is_empty());
     }
 
@@ -377,9 +377,9 @@ mod tests {
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(held);
-        assert_eq!(lock(&quota.usage).all, 2, "it is given before it is noticed");
+        assert_eq!(lock(&quota.usage).total, 2, "it is given before it is noticed");
         drop(waits);
-        assert_eq!(lock(&quota.usage).all, 0, "and given back when the waiter is gone");
+        assert_eq!(lock(&quota.usage).total, 0, "and given back when the waiter is gone");
         assert_eq!(first.amount, 0);
     }
 
@@ -391,7 +391,7 @@ mod tests {
             let mut part = quota.reservation_for(holder(last));
             assert!(part.try_grow(3));
             merged.merge(part);
-            assert_eq!((merged.amount, lock(&quota.usage).all), (kept, kept));
+            assert_eq!((merged.amount, lock(&quota.usage).total), (kept, kept));
         }
     }
 }

@@ -88,7 +88,7 @@ impl Reason {
         }
     }
 
-    pub(in crate::quic) fn is_of_certificates(self) -> bool {
+    pub(in crate::quic) fn is_certificate_error(self) -> bool {
         matches!(self, Reason::NoCertificate | Reason::Expired | Reason::OtherAuthority | Reason::OtherName)
     }
 

@@ -29,7 +29,7 @@ pub struct CertificateReloader {
     /// The endpoints of the client of a node, which opens and closes them itself.
     included: Arc<OnceLock<Arc<Endpoints>>>,
     /// The files of [`follow`](Self::follow), while that runs.
-    followed: Arc<Mutex<Weak<AsyncMutex<Followed>>>>,
+    watched: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
     /// Why the last attempt to load them has failed.
     last_error: Arc<Mutex<Option<String>>>,
 }
@@ -37,10 +37,10 @@ pub struct CertificateReloader {
 /// Maximum time for which a refused client waits for its files.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before unusable files are read a second time. A certificate and its key are replaced one after the other.
-const SETTLING_TIME: Duration = Duration::from_millis(100);
+const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 /// Files that are reloaded when they change.
-struct Followed {
+struct WatchedFiles {
     files: CredentialFiles,
     current: Credentials,
     /// Time at which the last complete reading began.
@@ -113,7 +113,7 @@ impl CredentialFiles {
 /// Reads the credentials on a thread of its own. Returns `None` if the system cannot start one.
 ///
 /// A runtime waits for its blocking tasks when it is dropped, and would never end if the files cannot be read.
-async fn read_aside(files: CredentialFiles) -> Option<Result<Credentials, CredentialsError>> {
+async fn read_on_thread(files: CredentialFiles) -> Option<Result<Credentials, CredentialsError>> {
     let (sender, read) = oneshot::channel();
     let thread = std::thread::Builder::new().name("rivven certificates".to_owned());
     thread.spawn(move || drop(sender.send(files.read()))).ok()?;
@@ -170,34 +170,34 @@ impl CertificateReloader {
     /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
     /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
-        let followed = Arc::new(AsyncMutex::new(Followed { files, current, read_at: Instant::now() }));
-        *lock(&self.followed) = Arc::downgrade(&followed);
+        let watched = Arc::new(AsyncMutex::new(WatchedFiles { files, current, read_at: Instant::now() }));
+        *lock(&self.watched) = Arc::downgrade(&watched);
         loop {
             sleep(interval).await;
-            self.reload(&mut *followed.lock().await).await;
+            self.reload(&mut *watched.lock().await).await;
         }
     }
 
     /// Reads the followed files at once. A certificate may be revoked a moment after it was replaced.
     pub(in crate::quic) async fn refresh(&self) {
-        let Some(followed) = lock(&self.followed).upgrade() else { return };
+        let Some(watched) = lock(&self.watched).upgrade() else { return };
         let began = Instant::now();
         let reload = async {
-            let mut followed = followed.lock().await;
-            if followed.read_at <= began {
-                self.reload(&mut followed).await;
+            let mut watched = watched.lock().await;
+            if watched.read_at <= began {
+                self.reload(&mut watched).await;
             }
         };
         let _ = timeout(REFRESH_TIMEOUT, reload).await;
     }
 
-    async fn reload(&self, followed: &mut Followed) {
+    async fn reload(&self, watched: &mut WatchedFiles) {
         let began = Instant::now();
-        let mut loaded = self.load(followed).await;
+        let mut loaded = self.load(watched).await;
         let last_error = lock(&self.last_error).clone();
         if loaded.is_err() && last_error.is_none() {
-            sleep(SETTLING_TIME).await;
-            loaded = self.load(followed).await;
+            sleep(REREAD_DELAY).await;
+            loaded = self.load(watched).await;
         }
         let error = loaded.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
@@ -207,17 +207,17 @@ impl CertificateReloader {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
         *lock(&self.last_error) = error;
-        followed.read_at = began;
+        watched.read_at = began;
     }
 
-    async fn load(&self, followed: &mut Followed) -> Result<(), RenewalError> {
-        let found = read_aside(followed.files.clone()).await.transpose()?;
-        if let Some(found) = found
-            && found != followed.current
+    async fn load(&self, watched: &mut WatchedFiles) -> Result<(), RenewalError> {
+        let loaded = read_on_thread(watched.files.clone()).await.transpose()?;
+        if let Some(loaded) = loaded
+            && loaded != watched.current
         {
-            self.renew(&found)?;
+            self.renew(&loaded)?;
             tracing::info!("the certificates were renewed");
-            followed.current = found;
+            watched.current = loaded;
         }
         Ok(())
     }

@@ -20,15 +20,15 @@ use super::endpoint::Endpoint;
 /// Content of the stream with which the accepting side announces its new certificate.
 const NOTICE: &[u8] = b"renewed";
 /// Delay after a failed dial of the next connection.
-pub(in crate::quic) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(in crate::quic) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-async fn renewed(endpoint: &Endpoint, generation: u64) {
+async fn wait_for_renewal(endpoint: &Endpoint, generation: u64) {
     endpoint.generation.wait_for(|current| (current != generation).then_some(())).await;
 }
 
 /// Sends the notice on an accepted connection, when the endpoint has another certificate than that of `generation`.
 pub(in crate::quic) async fn announce<T>(endpoint: &Endpoint, generation: u64, connection: &Connection) -> T {
-    renewed(endpoint, generation).await;
+    wait_for_renewal(endpoint, generation).await;
     if let Ok(mut stream) = connection.open_uni().await {
         // This fails only if the connection has ended anyway.
         let _ = stream.write_all(NOTICE).await;
@@ -48,7 +48,7 @@ pub(in crate::quic) async fn outdated(endpoint: &Endpoint, generation: u64, conn
     };
     tokio::select! {
         biased;
-        () = renewed(endpoint, generation) => {}
+        () = wait_for_renewal(endpoint, generation) => {}
         () = notice => {}
     }
 }

@@ -29,11 +29,11 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 pub(in crate::quic) struct Trust {
     crypto: Arc<CryptoProvider>,
     wall: Arc<dyn TimeProvider>,
-    current: Mutex<Current>,
+    state: Mutex<TrustState>,
     changed: Notify,
 }
 
-struct Current {
+struct TrustState {
     authorities: Arc<[CertificateDer<'static>]>,
     /// Number of times that the authorities have changed.
     revision: u64,
@@ -46,37 +46,40 @@ impl Trust {
         wall: Arc<dyn TimeProvider>,
         authorities: &[CertificateDer<'static>],
     ) -> Arc<Trust> {
-        let current = Current { authorities: authorities.into(), revision: 0, policy: Policy::default() };
-        Arc::new(Trust { crypto, wall, current: Mutex::new(current), changed: Notify::new() })
+        let state = TrustState { authorities: authorities.into(), revision: 0, policy: Policy::default() };
+        Arc::new(Trust { crypto, wall, state: Mutex::new(state), changed: Notify::new() })
     }
 
     pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
-        let mut current = lock(&self.current);
-        if *current.authorities != *authorities {
-            current.authorities = authorities.into();
-            current.revision += 1;
+        let mut state = lock(&self.state);
+        if *state.authorities != *authorities {
+            state.authorities = authorities.into();
+            state.revision += 1;
             self.changed.notify_waiters();
         }
     }
 
     /// Returns the number of times that the authorities have changed.
     pub(in crate::quic) fn revision(&self) -> u64 {
-        lock(&self.current).revision
+        lock(&self.state).revision
     }
 
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
-        lock(&self.current).policy = policy.clone();
+        lock(&self.state).policy = policy.clone();
         self.changed.notify_waiters();
     }
 
     /// Checks the peer of a connection whose handshake has just ended.
-    pub(in crate::quic) fn admit(self: &Arc<Trust>, connection: &Connection) -> Result<Trusted, CloseReason> {
+    pub(in crate::quic) fn admit(
+        self: &Arc<Trust>,
+        connection: &Connection,
+    ) -> Result<TrustedPeer, CloseReason> {
         let chain = chain_of(connection)?;
         let (_, sender) = holder_of(&chain[0])?;
-        let authorities = Arc::clone(&lock(&self.current).authorities);
-        let until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(u64::MAX);
+        let authorities = Arc::clone(&lock(&self.state).authorities);
+        let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(u64::MAX);
         // After a change, the handshake may have used the earlier authorities.
-        let mut trusted = Trusted { trust: Arc::clone(self), chain, sender, revision: 0, until };
+        let mut trusted = TrustedPeer { trust: Arc::clone(self), chain, sender, revision: 0, valid_until };
         trusted.check().map_err(CloseReason::Untrusted)?;
         Ok(trusted)
     }
@@ -90,17 +93,17 @@ pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
 }
 
 /// The peer of an open connection.
-pub(in crate::quic) struct Trusted {
+pub(in crate::quic) struct TrustedPeer {
     trust: Arc<Trust>,
     chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
     revision: u64,
     /// Last second for which that result holds.
-    until: u64,
+    valid_until: u64,
 }
 
-impl Trusted {
+impl TrustedPeer {
     /// Returns when the first certificate of the peer's chain expires, in seconds since the Unix epoch.
     pub(in crate::quic) fn expires(&self) -> u64 {
         self.chain.iter().filter_map(expiry).min().unwrap_or(u64::MAX)
@@ -112,7 +115,7 @@ impl Trusted {
         loop {
             let changed = trust.changed.notified();
             match self.check() {
-                Ok(left) => _ = timeout(left.min(CLOCK_INTERVAL), changed).await,
+                Ok(remaining) => _ = timeout(remaining.min(CLOCK_INTERVAL), changed).await,
                 Err(reason) => return CloseReason::NoLongerTrusted(reason),
             }
         }
@@ -120,23 +123,23 @@ impl Trusted {
 
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
     fn check(&mut self) -> Result<Duration, String> {
-        let current = lock(&self.trust.current);
+        let state = lock(&self.trust.state);
         // The node decides about the name of a node, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
-        current.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;
-        let authorities = Arc::clone(&current.authorities);
-        let revision = current.revision;
-        drop(current);
+        state.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;
+        let authorities = Arc::clone(&state.authorities);
+        let revision = state.revision;
+        drop(state);
         let now = self.trust.wall.current_time().ok_or("the system has no time")?;
-        if revision != self.revision || now.as_secs() > self.until {
+        if revision != self.revision || now.as_secs() > self.valid_until {
             verify(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
             let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
-            self.until = expiries.filter(|second| *second >= now.as_secs()).min().unwrap_or(u64::MAX);
+            self.valid_until = expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(u64::MAX);
             self.revision = revision;
         }
-        Ok(Duration::from_secs(self.until.saturating_sub(now.as_secs()).saturating_add(1)))
+        Ok(Duration::from_secs(self.valid_until.saturating_sub(now.as_secs()).saturating_add(1)))
     }
 }
 
@@ -148,7 +151,8 @@ pub(super) fn verify(
     now: UnixTime,
 ) -> Result<(), String> {
     let mut roots = RootCertStore::empty();
-    for authority in authorities.iter().filter(|it| expiry(it).is_none_or(|second| second >= now.as_secs())) {
+    for authority in authorities.iter().filter(|it| expiry(it).is_none_or(|expires| expires >= now.as_secs()))
+    {
         roots.add(authority.clone()).map_err(|error| error.to_string())?;
     }
     if roots.is_empty() {

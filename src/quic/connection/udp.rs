@@ -49,7 +49,7 @@ fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSock
 
 impl AsyncUdpSocket for Udp {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { udp: self, room: None })
+        Box::pin(Poller { udp: self, writable: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -105,22 +105,22 @@ impl AsyncUdpSocket for Udp {
 /// Lets one connection wait for room in the send buffer.
 struct Poller {
     udp: Arc<Udp>,
-    room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    writable: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Poller { udp, room } = &mut *self;
-        let waiting = match room {
+        let Poller { udp, writable } = &mut *self;
+        let waiting = match writable {
             Some(waiting) => waiting,
             None => {
                 let Some(duplicate) = lock(&udp.congested).clone() else { return Poll::Ready(Ok(())) };
-                room.insert(Box::pin(async move { duplicate.writable().await.map(drop) }))
+                writable.insert(Box::pin(async move { duplicate.writable().await.map(drop) }))
             }
         };
         let result = ready!(waiting.as_mut().poll(context));
         // Other connections that wait hold the duplicate themselves.
-        *room = None;
+        *writable = None;
         *lock(&udp.congested) = None;
         Poll::Ready(result)
     }

@@ -12,7 +12,7 @@ use quinn::SendStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{CloseReason, PIECE_BYTES};
+use super::{CHUNK_BYTES, CloseReason};
 
 /// Priority of a client's streams of records. All other requests and replies overtake them.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
@@ -27,28 +27,28 @@ pub(in crate::quic) struct WriterQueue(Arc<Mutex<()>>);
 /// The sending side of a stream.
 pub(in crate::quic) struct FrameWriter {
     pub(in crate::quic) stream: SendStream,
-    turns: WriterQueue,
+    writer_queue: WriterQueue,
     /// Time within which the peer must make room for each chunk.
-    patience: Option<Duration>,
+    chunk_timeout: Option<Duration>,
 }
 
 impl FrameWriter {
     pub(in crate::quic) fn new(
         stream: SendStream,
-        turns: WriterQueue,
-        patience: Option<Duration>,
+        writer_queue: WriterQueue,
+        chunk_timeout: Option<Duration>,
     ) -> FrameWriter {
-        FrameWriter { stream, turns, patience }
+        FrameWriter { stream, writer_queue, chunk_timeout }
     }
 
     /// Writes a frame. Returns `false` if the stream is closed.
     pub(in crate::quic) async fn write(&mut self, frame: Bytes) -> Result<bool, CloseReason> {
-        if frame.len() <= PIECE_BYTES {
-            return self.write_piece(frame).await;
+        if frame.len() <= CHUNK_BYTES {
+            return self.write_chunk(frame).await;
         }
         // Without the copies, unacknowledged data would keep the whole frame in memory after its quota has stopped counting it.
-        for piece in frame.chunks(PIECE_BYTES) {
-            if !self.write_piece(Bytes::copy_from_slice(piece)).await? {
+        for chunk in frame.chunks(CHUNK_BYTES) {
+            if !self.write_chunk(Bytes::copy_from_slice(chunk)).await? {
                 return Ok(false);
             }
         }
@@ -63,19 +63,19 @@ impl FrameWriter {
         self.write(frames).await
     }
 
-    async fn write_piece(&mut self, piece: Bytes) -> Result<bool, CloseReason> {
-        let _turn = self.turns.0.lock().await;
-        let mut write = pin!(self.stream.write_chunk(piece));
-        let Some(patience) = self.patience else { return Ok(write.await.is_ok()) };
+    async fn write_chunk(&mut self, chunk: Bytes) -> Result<bool, CloseReason> {
+        let _guard = self.writer_queue.0.lock().await;
+        let mut write = pin!(self.stream.write_chunk(chunk));
+        let Some(chunk_timeout) = self.chunk_timeout else { return Ok(write.await.is_ok()) };
         // Most chunks are written at once, and need no timer.
         tokio::select! {
             biased;
             written = &mut write => return Ok(written.is_ok()),
             () = core::future::ready(()) => {}
         }
-        timeout(patience, write)
+        timeout(chunk_timeout, write)
             .await
             .map(|written| written.is_ok())
-            .map_err(|_| CloseReason::Unread(patience))
+            .map_err(|_| CloseReason::Unread(chunk_timeout))
     }
 }

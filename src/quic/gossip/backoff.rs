@@ -21,52 +21,52 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_sec
 const MEMBERS_MAX: usize = 4096;
 
 #[derive(Default)]
-pub(super) struct DialPauses {
-    pauses: SortedMap<NodeId, Pause>,
+pub(super) struct DialBackoffs {
+    backoffs: SortedMap<NodeId, MemberBackoff>,
     /// Number of changes of this member's certificate and CAs when those dials failed.
     reloads: u64,
 }
 
-struct Pause {
+struct MemberBackoff {
     address: SocketAddr,
-    began: Instant,
+    started_at: Instant,
     length: Duration,
 }
 
-impl DialPauses {
+impl DialBackoffs {
     /// Ends all backoffs if the certificate or the CAs of this member have changed.
-    pub(super) fn note_reloads(&mut self, reloads: u64) {
+    pub(super) fn on_reloads(&mut self, reloads: u64) {
         if self.reloads != reloads {
             self.reloads = reloads;
-            self.pauses.clear();
+            self.backoffs.clear();
         }
     }
 
     /// Checks whether a member must not be dialed at an address now.
-    pub(super) fn is_paused(&self, now: Instant, member: NodeId, address: SocketAddr) -> bool {
-        self.pause_of(member, address).is_some_and(|pause| now < pause.began + pause.length)
+    pub(super) fn is_backing_off(&self, now: Instant, member: NodeId, address: SocketAddr) -> bool {
+        self.backoff_of(member, address).is_some_and(|backoff| now < backoff.started_at + backoff.length)
     }
 
     /// Records that another process has answered at the address of a member.
-    pub(super) fn note_stranger(&mut self, now: Instant, member: NodeId, address: SocketAddr) {
+    pub(super) fn record_wrong_peer(&mut self, now: Instant, member: NodeId, address: SocketAddr) {
         // Concurrent dials fail together.
-        if self.is_paused(now, member, address) {
+        if self.is_backing_off(now, member, address) {
             return;
         }
-        let previous = self.pause_of(member, address).map_or(Duration::ZERO, |pause| pause.length);
+        let previous = self.backoff_of(member, address).map_or(Duration::ZERO, |backoff| backoff.length);
         let length = BACKOFF.after(previous * 2);
-        self.pauses.insert(member, Pause { address, began: now, length });
-        if self.pauses.len() > MEMBERS_MAX {
-            self.pauses.pop_first();
+        self.backoffs.insert(member, MemberBackoff { address, started_at: now, length });
+        if self.backoffs.len() > MEMBERS_MAX {
+            self.backoffs.pop_first();
         }
     }
 
     /// Ends the backoff of a member that is connected, whichever side has dialed.
     pub(super) fn reset(&mut self, member: NodeId) {
-        self.pauses.remove(&member);
+        self.backoffs.remove(&member);
     }
 
-    fn pause_of(&self, member: NodeId, address: SocketAddr) -> Option<&Pause> {
-        self.pauses.get(&member).filter(|pause| pause.address == address)
+    fn backoff_of(&self, member: NodeId, address: SocketAddr) -> Option<&MemberBackoff> {
+        self.backoffs.get(&member).filter(|backoff| backoff.address == address)
     }
 }

@@ -19,7 +19,7 @@ use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
 /// Maximum number of commands that wait. Beyond it, their senders wait.
 const COMMANDS_MAX: usize = 64;
 /// Maximum number of further inputs that are handled before their outputs are carried out.
-const BATCH: usize = 64;
+const BATCH_MAX: usize = 64;
 /// Interval at which the wall clock is read.
 const WALL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,11 +48,11 @@ pub(in crate::quic) fn start(
     received: mpsc::Receiver<Incoming>,
     events: broadcast::Sender<Event>,
 ) -> Controls {
-    let (commands, commanded) = mpsc::channel(COMMANDS_MAX);
-    let (living, lifecycle) = watch::channel(swim.lifecycle());
+    let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
+    let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
-    let driver = Driver { swim, clock, gossip, events: events.clone(), living, pending_answers };
-    let task = tokio::spawn(driver.run(commanded, received));
+    let driver = Driver { swim, clock, gossip, events: events.clone(), lifecycle_sender, pending_answers };
+    let task = tokio::spawn(driver.run(command_receiver, received));
     Controls { commands, events, lifecycle, task }
 }
 
@@ -62,13 +62,13 @@ struct Driver {
     clock: Box<dyn Clock + Send>,
     gossip: Gossip,
     events: broadcast::Sender<Event>,
-    living: watch::Sender<Lifecycle>,
+    lifecycle_sender: watch::Sender<Lifecycle>,
     pending_answers: PendingAnswers,
 }
 
 impl Driver {
     async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut incoming: mpsc::Receiver<Incoming>) {
-        let mut wall_at = TokioInstant::now() + WALL_INTERVAL;
+        let mut next_wall_reading_at = TokioInstant::now() + WALL_INTERVAL;
         loop {
             self.drain();
             match self.swim.lifecycle() {
@@ -80,7 +80,7 @@ impl Driver {
                 | Lifecycle::Isolated
                 | Lifecycle::Leaving => {}
             }
-            let due = self.swim.deadline().map_or(wall_at, |due| self.clock.wake_at(due));
+            let due = self.swim.deadline().map_or(next_wall_reading_at, |due| self.clock.wake_at(due));
             tokio::select! {
                 biased;
                 command = commands.recv() => match command {
@@ -88,21 +88,21 @@ impl Driver {
                     None => return,
                 },
                 Some(first) = incoming.recv() => {
-                    self.take(first);
-                    for _ in 0..BATCH {
+                    self.handle_incoming(first);
+                    for _ in 0..BATCH_MAX {
                         // Stop at the next timer: if it fired late, the member would assume that its process had been
                         // paused.
                         if self.swim.deadline().is_some_and(|due| due <= self.clock.now()) {
                             break;
                         }
                         let Ok(next) = incoming.try_recv() else { break };
-                        self.take(next);
+                        self.handle_incoming(next);
                     }
                 }
-                () = sleep_until(due.min(wall_at)) => {}
+                () = sleep_until(due.min(next_wall_reading_at)) => {}
             }
-            if TokioInstant::now() >= wall_at {
-                wall_at += WALL_INTERVAL;
+            if TokioInstant::now() >= next_wall_reading_at {
+                next_wall_reading_at += WALL_INTERVAL;
                 self.swim.handle(self.clock.now(), Input::WallClock(self.clock.wall()));
             }
             let now = self.clock.now();
@@ -116,7 +116,7 @@ impl Driver {
         self.clock.now()
     }
 
-    fn take(&mut self, incoming: Incoming) {
+    fn handle_incoming(&mut self, incoming: Incoming) {
         let input = self.pending_answers.input(incoming);
         self.swim.handle(self.now(), input);
     }
@@ -125,7 +125,7 @@ impl Driver {
         match command {
             Command::Members(reply) => _ = reply.send(self.swim.members().collect()),
             Command::Stats(reply) => _ = reply.send(self.swim.stats().clone()),
-            Command::Metadata(of, reply) => _ = reply.send(self.swim.metadata(of).to_vec()),
+            Command::Metadata(member, reply) => _ = reply.send(self.swim.metadata(member).to_vec()),
             Command::Describe(metadata) => self.swim.handle(self.now(), Input::Describe(metadata)),
             Command::Leave => self.swim.handle(self.now(), Input::Leave),
         }
@@ -143,7 +143,7 @@ impl Driver {
             }
         }
         let lifecycle = self.swim.lifecycle();
-        self.living.send_if_modified(|published| {
+        self.lifecycle_sender.send_if_modified(|published| {
             let is_modified = *published != lifecycle;
             *published = lifecycle;
             is_modified

@@ -38,18 +38,18 @@ impl NodeGossip {
         environment: &Environment,
         credentials: &Credentials,
         cluster: ClusterName,
-        own: NodeId,
+        own_id: NodeId,
         node: Handle,
     ) -> Result<(NodeGossip, ReloadableEndpoint), EndpointError> {
-        let (endpoint, renewable) =
+        let (endpoint, reloadable) =
             endpoint::open(environment, credentials, &EndpointRole::Gossip(Arc::default()))?;
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, own, incoming, None);
+        let gossip = Gossip::start(endpoint, cluster, own_id, incoming, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
-        let task = spawn(feed(node, received, Arc::clone(&pending_answers)));
+        let task = spawn(forward_inputs(node, received, Arc::clone(&pending_answers)));
         Ok((
             NodeGossip { gossip, pending_answers, task, socket: Arc::downgrade(&environment.socket) },
-            renewable,
+            reloadable,
         ))
     }
 
@@ -84,7 +84,7 @@ impl Drop for NodeGossip {
     }
 }
 
-async fn feed(
+async fn forward_inputs(
     node: Handle,
     mut received: mpsc::Receiver<Incoming>,
     pending_answers: Arc<Mutex<PendingAnswers>>,

@@ -12,26 +12,26 @@ use crate::base::primitives::lock;
 /// Listening address of a member, and the address of one of its peers.
 pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
-    listens: Option<SocketAddr>,
+    listening: Option<SocketAddr>,
     /// Address of the last known peer. A peer on this host counts only while no other is known.
     peer: Mutex<Option<SocketAddr>>,
 }
 
 impl LocalAddress {
-    pub(super) fn new(listens: Option<SocketAddr>) -> LocalAddress {
-        LocalAddress { listens, peer: Mutex::default() }
+    pub(super) fn new(listening: Option<SocketAddr>) -> LocalAddress {
+        LocalAddress { listening, peer: Mutex::default() }
     }
 
     /// Checks whether this member listens on exactly this address.
     pub(super) fn is_at(&self, address: SocketAddr) -> bool {
-        self.listens == Some(address)
+        self.listening == Some(address)
     }
 
     /// Checks whether the socket can send to the family of this address.
     pub(super) fn has_family_of(&self, address: SocketAddr) -> bool {
-        self.listens.is_none_or(|listens| {
-            let is_dual_stack = listens.is_ipv6() && listens.ip().is_unspecified();
-            is_dual_stack || listens.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4()
+        self.listening.is_none_or(|listening| {
+            let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
+            is_dual_stack || listening.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4()
         })
     }
 
@@ -40,32 +40,32 @@ impl LocalAddress {
         let is_local =
             |ip: IpAddr| ip.is_loopback() || source_towards(address).is_ok_and(|source| source == ip);
         let is_wildcard =
-            |listens: SocketAddr| listens.ip().is_unspecified() && listens.port() == address.port();
-        self.is_at(address) || (self.listens.is_some_and(is_wildcard) && is_local(address.ip()))
+            |listening: SocketAddr| listening.ip().is_unspecified() && listening.port() == address.port();
+        self.is_at(address) || (self.listening.is_some_and(is_wildcard) && is_local(address.ip()))
     }
 
     /// Records the address of a peer, or of a possible peer.
-    pub(super) fn note_peer(&self, address: SocketAddr) {
-        let Some(listens) = self.listens else { return };
+    pub(super) fn record_peer(&self, address: SocketAddr) {
+        let Some(listening) = self.listening else { return };
         let ip = address.ip().to_canonical();
-        let is_this_member = ip.is_loopback() && address.port() == listens.port();
-        let fits = listens.is_ipv6() || ip.is_ipv4();
+        let is_this_member = ip.is_loopback() && address.port() == listening.port();
+        let has_usable_family = listening.is_ipv6() || ip.is_ipv4();
         let mut peer = lock(&self.peer);
         let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
-        if fits && !is_this_member && !would_replace_remote {
+        if has_usable_family && !is_this_member && !would_replace_remote {
             *peer = Some(SocketAddr::new(ip, address.port()));
         }
     }
 
     /// Returns the address at which peers reach this member. `None` while no peer is known, or no route to it exists.
     pub(super) fn find(&self) -> Option<SocketAddr> {
-        let listens = self.listens?;
-        if !listens.ip().is_unspecified() {
-            return Some(listens);
+        let listening = self.listening?;
+        if !listening.ip().is_unspecified() {
+            return Some(listening);
         }
         let peer = *lock(&self.peer);
         let ip = source_towards(peer?).ok()?;
-        Some(SocketAddr::new(ip, listens.port()))
+        Some(SocketAddr::new(ip, listening.port()))
     }
 }
 
@@ -92,18 +92,18 @@ mod tests {
     fn wildcard_socket_advertises_its_source_address_toward_a_peer() {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
         assert_eq!(local.find(), None, "it knows no peer");
-        local.note_peer(address("127.0.1.1:7946"));
+        local.record_peer(address("127.0.1.1:7946"));
         assert_eq!(local.find(), None, "that is its own name, as Debian resolves it");
-        local.note_peer(address("[::1]:7947"));
+        local.record_peer(address("[::1]:7947"));
         assert_eq!(local.find(), None, "it does not listen there");
-        local.note_peer(address("127.0.0.1:7947"));
+        local.record_peer(address("127.0.0.1:7947"));
         assert_eq!(local.find(), Some(address("127.0.0.1:7946")));
     }
 
     #[test]
     fn only_a_wildcard_ipv6_socket_has_both_families() {
-        let families = |listens| {
-            let local = LocalAddress::new(Some(address(listens)));
+        let families = |listening| {
+            let local = LocalAddress::new(Some(address(listening)));
             ["127.0.0.1:1", "[::1]:1"].map(|peer| local.has_family_of(address(peer)))
         };
         assert_eq!(
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn loopback_peer_does_not_replace_a_remote_one() {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
-        local.note_peer(address("192.0.2.1:7946"));
-        local.note_peer(address("127.0.0.1:7947"));
+        local.record_peer(address("192.0.2.1:7946"));
+        local.record_peer(address("127.0.0.1:7947"));
         assert_eq!(*lock(&local.peer), Some(address("192.0.2.1:7946")));
     }
 }

@@ -268,20 +268,20 @@ impl SwimNode {
         if address.ip().is_unspecified() {
             return Err(SwimNodeError::Wildcard(address));
         }
-        let is_for_both = listening.is_ipv6() && listening.ip().is_unspecified();
-        if address.is_ipv6() != listening.is_ipv6() && !is_for_both {
+        let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
+        if address.is_ipv6() != listening.is_ipv6() && !is_dual_stack {
             return Err(SwimNodeError::Family { advertised: address, listening });
         }
         let (id, cluster, credentials) = identify(config, &environment)?;
         let resumed = Arc::default();
-        let (endpoint, renewable) =
+        let (endpoint, reloadable) =
             endpoint::open(&environment, &credentials, &EndpointRole::Gossip(Arc::clone(&resumed)))?;
         let renewal = CertificateReloader::default();
-        renewal.add(renewable);
+        renewal.add(reloadable);
         let boot =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let swim = plan(config, id, cluster.clone(), address, boot)?;
+        let swim = build_config(config, id, cluster.clone(), address, boot)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(swim, start, clock.now())?;
@@ -323,7 +323,7 @@ impl SwimNode {
     ///
     /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn members(&self) -> Result<Vec<Member>, SwimNodeError> {
-        self.ask(Command::Members).await
+        self.request(Command::Members).await
     }
 
     /// Returns the counters of this member.
@@ -332,7 +332,7 @@ impl SwimNode {
     ///
     /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn stats(&self) -> Result<Stats, SwimNodeError> {
-        self.ask(Command::Stats).await
+        self.request(Command::Stats).await
     }
 
     /// Returns the latest metadata of a member that has arrived.
@@ -344,7 +344,7 @@ impl SwimNode {
     ///
     /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn metadata(&self, of: NodeId) -> Result<Vec<u8>, SwimNodeError> {
-        self.ask(|reply| Command::Metadata(of, reply)).await
+        self.request(|reply| Command::Metadata(of, reply)).await
     }
 
     /// Replaces the metadata of this member, and publishes it to the others.
@@ -396,7 +396,10 @@ impl SwimNode {
         Ok(())
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, SwimNodeError> {
+    async fn request<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, SwimNodeError> {
         let (reply, answer) = oneshot::channel();
         self.controls.commands.send(command(reply)).await.map_err(|_| SwimNodeError::Stopped)?;
         answer.await.map_err(|_| SwimNodeError::Stopped)
@@ -439,8 +442,8 @@ fn identify(
             }
         };
     }
-    let drawn = environment.entropy.stream("swim id", 0).draw() | 1;
-    let id = NodeId::new(config.node_id).or(NodeId::new(drawn)).expect("an odd number is not zero");
+    let random_id = environment.entropy.stream("swim id", 0).draw() | 1;
+    let id = NodeId::new(config.node_id).or(NodeId::new(random_id)).expect("an odd number is not zero");
     let credentials =
         development_authority().issue(Identity { caller: Caller::Node(id), cluster: cluster.clone() })?;
     Ok((id, cluster, credentials))
@@ -480,7 +483,7 @@ fn timing(config: &SwimConfig) -> Timing {
     timing
 }
 
-fn plan(
+fn build_config(
     config: &SwimConfig,
     id: NodeId,
     cluster: ClusterName,
@@ -488,17 +491,17 @@ fn plan(
     boot: u32,
 ) -> Result<Config, SwimNodeError> {
     let timing = timing(config);
-    let own = |peer: &PeerName| peer.as_str() == address.to_string();
-    let plan = Config {
+    let is_own = |peer: &PeerName| peer.as_str() == address.to_string();
+    let build_config = Config {
         zone: config.zone,
         metadata: config.metadata.clone(),
-        seeds: config.known_peers.iter().filter(|peer| !own(peer)).cloned().collect(),
+        seeds: config.known_peers.iter().filter(|peer| !is_own(peer)).cloned().collect(),
         timing,
         datagram_max: DATAGRAM_MAX,
         ..Config::new(id, cluster, address, boot)
     };
-    plan.validate()?;
-    Ok(plan)
+    build_config.validate()?;
+    Ok(build_config)
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use crate::quic::{Client, TokenError};
 /// Time limit for the answer of the leader, and for each round of DNS lookups. A lookup continues after it.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1800);
 /// Time without a message after which a voter is reported as silent.
-const SILENCE: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of addresses of a name that get a datagram.
 const ADDRESSES_MAX: usize = 8;
 
@@ -37,7 +37,7 @@ pub(super) type Nonce = [u8; 16];
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct InspectionRequest {
-    pub(super) application: JoinRequest,
+    pub(super) join_request: JoinRequest,
     pub(super) nonce: Nonce,
 }
 
@@ -56,12 +56,12 @@ pub(crate) struct Inspection {
 
 /// Inspects a joining node that has proved possession of its keys.
 pub(super) async fn inspect(
-    mut newcomer: JoiningNode,
+    mut joiner: JoiningNode,
     nonce: Nonce,
     client: &Client,
     settings: Vec<Setting>,
 ) -> Result<Inspection, Outcome> {
-    let preview = async |newcomer: &JoiningNode| match client.preview(newcomer.clone()).await {
+    let preview = async |joiner: &JoiningNode| match client.preview(joiner.clone()).await {
         Ok(former) => Ok(former),
         Err(TokenError::Refused(refusal)) => Err(Outcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {
@@ -69,21 +69,22 @@ pub(super) async fn inspect(
         }
     };
     // No name is resolved and no datagram sent without a valid token.
-    let mut former = preview(&newcomer).await?;
+    let mut former = preview(&joiner).await?;
     let Ok(Ok(members)) = timeout(STEP_TIMEOUT, client.members()).await else {
         return Err(Outcome::no_leader());
     };
     let is_slow = |_| Outcome::Wait("the member is waiting for its name server".to_owned());
-    let addresses = timeout(STEP_TIMEOUT, client.resolve(&newcomer.address)).await.map_err(is_slow)?;
+    let addresses = timeout(STEP_TIMEOUT, client.resolve(&joiner.address)).await.map_err(is_slow)?;
     if former.is_none()
         && let Ok(addresses) = &addresses
     {
-        let alias = timeout(STEP_TIMEOUT, member_at(&newcomer.address, addresses, &members, client));
-        newcomer.replaces = alias.await.map_err(is_slow)?.or(newcomer.replaces);
-        former = preview(&newcomer).await?;
+        let alias = timeout(STEP_TIMEOUT, member_at(&joiner.address, addresses, &members, client));
+        joiner.replaces = alias.await.map_err(is_slow)?.or(joiner.replaces);
+        former = preview(&joiner).await?;
     }
     let voters = members.members.iter().filter(|member| member.part != Part::Learner);
-    let silent = voters.filter(|member| member.silent >= Some(SILENCE)).map(|member| member.node).collect();
+    let silent =
+        voters.filter(|member| member.silent >= Some(SILENCE_MAX)).map(|member| member.node).collect();
     let probed = addresses.and_then(|addresses| probe(addresses, &nonce));
     Ok(Inspection { probed, former, silent, settings })
 }
@@ -146,7 +147,7 @@ pub(super) struct Listener {
 #[cfg(feature = "config-base")]
 impl Listener {
     /// Time for which the datagram may arrive after the answer.
-    const PATIENCE: Duration = Duration::from_millis(300);
+    const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
     pub(super) fn open(address: SocketAddr) -> Listener {
         let socket =
@@ -179,7 +180,7 @@ impl Listener {
         };
         let reason = match &inspection.probed {
             Ok(addresses) => {
-                if timeout(Listener::PATIENCE, arrives).await.is_ok() {
+                if timeout(Listener::ARRIVAL_TIMEOUT, arrives).await.is_ok() {
                     return Ok(());
                 }
                 let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();

@@ -17,15 +17,15 @@ use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
 use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
-use crate::quic::connection::endpoint::joining::{JoinEndpoint, NotConnected, has_proof};
+use crate::quic::connection::endpoint::joining::{ConnectError, JoinEndpoint, has_proof};
 use crate::quic::tls::token::JoinToken;
 
 /// Delay between two attempts.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
 /// replaced member may have stopped only a moment ago.
 const GRACE: Duration = Duration::from_secs(5);
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A request to join a cluster with a token.
 ///
@@ -74,21 +74,21 @@ impl JoinConfig {
     /// Fails if the cluster rejects the token, if the peer cannot be authenticated, or if the timeout expires.
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
-        let applicant = JoinEndpoint::open(environment.clone(), self.token.clone())?;
+        let endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         let attempts = AtomicU64::new(0);
         let attempt = || async {
-            let connection = self.connect(environment, &applicant, &attempts).await?;
-            let application = self.application(&connection, &key)?;
+            let connection = self.connect(environment, &endpoint, &attempts).await?;
+            let join_request = self.join_request(&connection, &key)?;
             if has_proof(&connection) {
-                exchange::<Outcome>(&connection, &(&application, self.proof(&application.newcomer)))
+                exchange::<Outcome>(&connection, &(&join_request, self.proof(&join_request.joiner)))
                     .await?
                     .into()
             } else {
-                exchange::<Outcome>(&connection, &application).await?.into()
+                exchange::<Outcome>(&connection, &join_request).await?.into()
             }
         };
         let result = self.retry(attempt).await;
-        say_goodbye(&applicant).await;
+        wait_for_close(&endpoint).await;
         result
     }
 
@@ -104,19 +104,19 @@ impl JoinConfig {
         use super::inspection::{Inspection, InspectionRequest, Listener};
 
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
-        let mut applicant = JoinEndpoint::open(environment.clone(), self.token.clone())?;
-        applicant.inspects = true;
+        let mut endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
+        endpoint.offers_inspection = true;
         let attempts = AtomicU64::new(0);
         let mut nonce = [0; 16];
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
             let listener = self.verifies_address.then(|| Listener::open(bind));
-            let connection = self.connect(environment, &applicant, &attempts).await?;
+            let connection = self.connect(environment, &endpoint, &attempts).await?;
             if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
                 return Ok(None);
             }
-            let inquiry = InspectionRequest { application: self.application(&connection, &key)?, nonce };
-            let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &inquiry).await? {
+            let request = InspectionRequest { join_request: self.join_request(&connection, &key)?, nonce };
+            let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &request).await? {
                 Ok(inspection) => inspection,
                 Err(outcome) => return Result::<Welcome, JoinError>::from(outcome).map(|_| None),
             };
@@ -126,7 +126,7 @@ impl JoinConfig {
             Ok(Some(inspection))
         };
         let result = self.retry(attempt).await;
-        say_goodbye(&applicant).await;
+        wait_for_close(&endpoint).await;
         result
     }
 
@@ -137,17 +137,17 @@ impl JoinConfig {
     /// Fails like [`enroll`](Self::enroll).
     #[doc(hidden)]
     pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
-        let newcomer = self.newcomer(key);
-        let proof = Some(self.proof(&self.newcomer(key)));
+        let joiner = self.joiner(key);
+        let proof = Some(self.proof(&self.joiner(key)));
         self.retry(|| async {
-            admit(newcomer.clone(), proof.clone(), member, SharedSettings::default()).await.into()
+            admit(joiner.clone(), proof.clone(), member, SharedSettings::default()).await.into()
         })
         .await
     }
 
     /// Signs the join request with the token, for a leader that does not see this node's connection.
-    fn proof(&self, newcomer: &JoiningNode) -> Vec<u8> {
-        self.token.key_pair().sign(&newcomer.statement()).as_ref().to_vec()
+    fn proof(&self, joiner: &JoiningNode) -> Vec<u8> {
+        self.token.key_pair().sign(&joiner.statement()).as_ref().to_vec()
     }
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
@@ -155,41 +155,41 @@ impl JoinConfig {
     where
         F: Future<Output = Result<T, JoinError>>,
     {
-        let mut obstacle = "no member answers".to_owned();
-        let mut since = Instant::now();
+        let mut last_error = "no member answers".to_owned();
+        let mut failing_since = Instant::now();
         let mut is_reported = false;
-        let until = since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
+        let deadline = failing_since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
         loop {
-            let error = match timeout_at(until, attempt()).await {
+            let error = match timeout_at(deadline, attempt()).await {
                 Ok(Ok(response)) => break Ok(response),
                 Ok(Err(error)) => error,
-                Err(_) => break Err(JoinError::TooLate(obstacle)),
+                Err(_) => break Err(JoinError::TooLate(last_error)),
             };
-            if obstacle != error.to_string() {
-                obstacle = error.to_string();
-                since = Instant::now();
+            if last_error != error.to_string() {
+                last_error = error.to_string();
+                failing_since = Instant::now();
                 is_reported = false;
             }
-            let may_pass = matches!(
+            let may_be_transient = matches!(
                 error,
                 JoinError::Refused(
                     JoinRefusal::Unknown(_) | JoinRefusal::StillAnswers(_) | JoinRefusal::FeatureLevel
                 )
             );
-            let has_lasted = since.elapsed() >= GRACE;
-            let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_pass && !has_lasted);
+            let is_grace_over = failing_since.elapsed() >= GRACE;
+            let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_be_transient && !is_grace_over);
             if !is_retriable {
                 break Err(error);
             }
-            if has_lasted && !is_reported {
+            if is_grace_over && !is_reported {
                 is_reported = true;
-                tracing::warn!("{obstacle}; still trying");
+                tracing::warn!("{last_error}; still trying");
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn newcomer(&self, key: PublicKey) -> JoiningNode {
+    fn joiner(&self, key: PublicKey) -> JoiningNode {
         JoiningNode {
             token: self.token.public_key(),
             key,
@@ -203,7 +203,7 @@ impl JoinConfig {
     async fn connect(
         &self,
         environment: &Environment,
-        applicant: &JoinEndpoint,
+        endpoint: &JoinEndpoint,
         attempts: &AtomicU64,
     ) -> Result<Connection, JoinError> {
         let mut addresses = Vec::new();
@@ -214,40 +214,40 @@ impl JoinConfig {
                 Err(error) => errors.push(format!("{name}: {error}")),
             }
         }
-        let mut order = environment.entropy.stream("members", attempts.load(Ordering::Relaxed));
-        addresses.sort_by_cached_key(|_| order.draw());
+        let mut rng = environment.entropy.stream("members", attempts.load(Ordering::Relaxed));
+        addresses.sort_by_cached_key(|_| rng.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
-            let applicant = applicant.clone();
+            let endpoint = endpoint.clone();
             let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
-            dials.spawn(async move { (address, applicant.connect(address, attempt).await) });
+            dials.spawn(async move { (address, endpoint.connect(address, attempt).await) });
         }
-        let mut stranger = None;
+        let mut untrusted = None;
         while let Some(Ok((address, connected))) = dials.join_next().await {
             match connected {
                 Ok(connection) => return Ok(connection),
-                Err(NotConnected::Untrusted(error)) => {
-                    stranger = Some(JoinError::Untrusted(address, error.to_string()))
+                Err(ConnectError::Untrusted(error)) => {
+                    untrusted = Some(JoinError::Untrusted(address, error.to_string()))
                 }
-                Err(NotConnected::Failed(reason)) => errors.push(format!("{address}: {reason}")),
+                Err(ConnectError::Failed(reason)) => errors.push(format!("{address}: {reason}")),
             }
         }
         errors.sort();
         let advice = "start the member, open its UDP port, upgrade it if it is older than 0.1.2, or specify another one";
-        Err(stranger.unwrap_or_else(|| {
+        Err(untrusted.unwrap_or_else(|| {
             JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; ")))
         }))
     }
 
-    fn application(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
-        let own = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
-        let newcomer = self.newcomer(own);
-        let signed = challenge(connection, &newcomer).ok_or(JoinRefusal::Forged)?;
+    fn join_request(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
+        let public_key = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
+        let joiner = self.joiner(public_key);
+        let signed = challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
         let signatures = [
             self.token.key_pair().sign(&signed).as_ref().to_vec(),
             key.sign(&signed).map_err(|_| JoinError::Key)?,
         ];
-        Ok(JoinRequest { newcomer, signatures })
+        Ok(JoinRequest { joiner, signatures })
     }
 }
 
@@ -265,19 +265,19 @@ async fn exchange<T: DeserializeOwned>(
     connection: &Connection,
     content: &impl Serialize,
 ) -> Result<T, JoinError> {
-    let ask = async {
+    let round_trip = async {
         let (mut request, mut answer) = connection.open_bi().await.ok()?;
         request.write_all(&codec::encode(content)).await.ok()?;
         request.finish().ok()?;
-        codec::decode(&answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?).ok()
+        codec::decode(&answer.read_to_end(RESPONSE_BYTES_MAX).await.ok()?).ok()
     };
     let closed = "the member has closed the connection; too many nodes may be joining at once";
-    ask.await.ok_or_else(|| JoinError::TooLate(closed.to_owned()))
+    round_trip.await.ok_or_else(|| JoinError::TooLate(closed.to_owned()))
 }
 
 /// Waits briefly, so that the member learns that the connection has ended, and why.
-async fn say_goodbye(applicant: &JoinEndpoint) {
-    let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
+async fn wait_for_close(endpoint: &JoinEndpoint) {
+    let _ = timeout_at(Instant::now() + RETRY_DELAY, endpoint.quinn.wait_idle()).await;
 }
 
 #[cfg(test)]
@@ -299,14 +299,13 @@ mod tests {
             .found(&"prod".parse().unwrap(), &address.parse().unwrap(), &NodeOptions::default())
             .unwrap();
         let _node = RaftNode::from_file(founder.file(), KeyValue::default()).await.unwrap();
-        let applicant = JoinEndpoint::open(Environment::for_client().unwrap(), token.clone()).unwrap();
-        let connect =
-            async |attempt| applicant.connect(address.parse().unwrap(), attempt).await.ok().unwrap();
+        let endpoint = JoinEndpoint::open(Environment::for_client().unwrap(), token.clone()).unwrap();
+        let connect = async |attempt| endpoint.connect(address.parse().unwrap(), attempt).await.ok().unwrap();
         let config = JoinConfig::new(token, Vec::new(), "127.0.0.1:17351".parse().unwrap());
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-        let overheard = config.application(&connect(1).await, &key).unwrap();
+        let captured = config.join_request(&connect(1).await, &key).unwrap();
         let outcome: Result<Welcome, JoinError> =
-            exchange::<Outcome>(&connect(2).await, &(&overheard, config.proof(&overheard.newcomer)))
+            exchange::<Outcome>(&connect(2).await, &(&captured, config.proof(&captured.joiner)))
                 .await
                 .unwrap()
                 .into();

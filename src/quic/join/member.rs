@@ -18,11 +18,11 @@ use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
-use crate::quic::server::newcomers::JoinQueue;
+use crate::quic::server::joiners::JoinQueue;
 use crate::quic::tls::identity::holder_of;
 
 /// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
-const NEWCOMERS_MAX: usize = 16;
+const JOINERS_MAX: usize = 16;
 /// Time limits for the answer of the leader, and for the whole exchange.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -38,8 +38,8 @@ pub(in crate::quic) fn open(
     for result in RESULTS {
         metrics::counter!("rivven_joins_total", "result" => result).increment(0);
     }
-    let (newcomers, mut queue) = mpsc::channel(NEWCOMERS_MAX);
-    (newcomers, async move {
+    let (joiners, mut queue) = mpsc::channel(JOINERS_MAX);
+    (joiners, async move {
         let mut served = JoinSet::new();
         let audit = Arc::default();
         while let Some((connection, had_token)) = queue.recv().await {
@@ -47,7 +47,7 @@ pub(in crate::quic) fn open(
                 TIMEOUT,
                 serve(connection, had_token, client.clone(), Arc::clone(&audit), settings.clone()),
             ));
-            if served.len() >= NEWCOMERS_MAX {
+            if served.len() >= JOINERS_MAX {
                 served.join_next().await;
             }
         }
@@ -64,20 +64,20 @@ async fn serve(
     let (mut answer, mut request) = connection.accept_bi().await.ok()?;
     let request = request.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
-        let InspectionRequest { application, nonce } = codec::decode_borrowed(&request).ok()?;
-        let inspected = match verify(&connection, application) {
-            Ok(newcomer) => inspect(newcomer, nonce, &client, settings.changed).await,
+        let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request).ok()?;
+        let inspected = match verify(&connection, join_request) {
+            Ok(joiner) => inspect(joiner, nonce, &client, settings.changed).await,
             Err(refusal) => Err(Outcome::Refused(refusal)),
         };
         (codec::encode(&inspected), inspected.err())
     } else {
-        let (application, proof): (JoinRequest, _) = if has_proof(&connection) {
-            codec::decode_borrowed(&request).map(|(application, proof)| (application, Some(proof))).ok()?
+        let (join_request, proof): (JoinRequest, _) = if has_proof(&connection) {
+            codec::decode_borrowed(&request).map(|(join_request, proof)| (join_request, Some(proof))).ok()?
         } else {
             (codec::decode_borrowed(&request).ok()?, None)
         };
-        let outcome = match verify(&connection, application) {
-            Ok(newcomer) => admit(newcomer, proof, &client, settings).await,
+        let outcome = match verify(&connection, join_request) {
+            Ok(joiner) => admit(joiner, proof, &client, settings).await,
             Err(refusal) => Outcome::Refused(refusal),
         };
         (codec::encode(&outcome), Some(outcome))
@@ -107,12 +107,12 @@ async fn serve(
 
 /// Checks that a joining node has both private keys.
 fn verify(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
-    let JoinRequest { newcomer, signatures: [token_signature, key_signature] } = request;
-    let signed = challenge(connection, &newcomer).ok_or(JoinRefusal::Forged)?;
+    let JoinRequest { joiner, signatures: [token_signature, key_signature] } = request;
+    let signed = challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
     let is_valid =
         |key, signature: &[u8]| UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature).is_ok();
-    if is_valid(newcomer.token, &token_signature) && is_valid(newcomer.key, &key_signature) {
-        Ok(newcomer)
+    if is_valid(joiner.token, &token_signature) && is_valid(joiner.key, &key_signature) {
+        Ok(joiner)
     } else {
         Err(JoinRefusal::Forged)
     }
@@ -120,21 +120,21 @@ fn verify(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, 
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.
 pub(super) async fn admit(
-    newcomer: JoiningNode,
+    joiner: JoiningNode,
     proof: Option<Vec<u8>>,
     client: &Client,
     settings: SharedSettings,
 ) -> Outcome {
     // A leader of an earlier release cannot decode the proof, so it is sent only on request.
-    let ask = async {
-        match (client.enroll(EnrollmentRequest::Admit(newcomer.clone())).await, proof) {
+    let round_trip = async {
+        match (client.enroll(EnrollmentRequest::Admit(joiner.clone())).await, proof) {
             (Ok(EnrollmentResponse::NeedsProof), Some(proof)) => {
-                client.enroll(EnrollmentRequest::AdmitProved(newcomer, proof)).await
+                client.enroll(EnrollmentRequest::AdmitProved(joiner, proof)).await
             }
             (answer, _) => answer,
         }
     };
-    match timeout(LEADER_TIMEOUT, ask).await {
+    match timeout(LEADER_TIMEOUT, round_trip).await {
         Ok(Ok(EnrollmentResponse::NeedsProof)) => Outcome::Wait(
             "the cluster is at feature level 5: run `join` with release 0.1.3 or later".to_owned(),
         ),

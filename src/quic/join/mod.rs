@@ -29,7 +29,7 @@ use crate::quic::{Credentials, Identity};
 
 #[derive(Deserialize, Serialize)]
 struct JoinRequest {
-    newcomer: JoiningNode,
+    joiner: JoiningNode,
     /// Signatures of the token's key and of the joining node's key.
     signatures: [Vec<u8>; 2],
 }
@@ -69,10 +69,10 @@ pub struct Welcome {
 impl Welcome {
     /// Iterates over the certificates in [`certificate`](Self::certificate), the node's own first.
     pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
-        let mut left = &self.certificate[..];
+        let mut remaining = &self.certificate[..];
         core::iter::from_fn(move || {
-            let rest = x509_parser::parse_x509_certificate(left).map_or(0, |(rest, _)| rest.len());
-            left.split_off(..left.len() - rest).filter(|der| !der.is_empty())
+            let rest = x509_parser::parse_x509_certificate(remaining).map_or(0, |(rest, _)| rest.len());
+            remaining.split_off(..remaining.len() - rest).filter(|der| !der.is_empty())
         })
     }
 
@@ -111,9 +111,9 @@ pub(crate) struct Setting {
 }
 
 /// Returns the bytes that a joining node signs on this connection.
-fn challenge(connection: &Connection, newcomer: &JoiningNode) -> Option<[u8; 32]> {
+fn challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
-    connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(newcomer)).ok()?;
+    connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(joiner)).ok()?;
     Some(bytes)
 }
 

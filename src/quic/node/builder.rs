@@ -56,14 +56,14 @@ impl NodeBuilder {
     /// and the recorder's `bytes`. To keep a value of your own for one of them, set it afterwards.
     #[must_use]
     pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
-        let mut plain = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
-        plain.config.limits = crate::node::Limits::default();
-        if let Some(partitioning) = &mut plain.config.partitioning {
+        let mut defaults = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
+        defaults.config.limits = crate::node::Limits::default();
+        if let Some(partitioning) = &mut defaults.config.partitioning {
             *partitioning = crate::node::Partitioning::default();
         }
         let is_recorder_sized =
             |given: &recorder::Settings| given.bytes != recorder::Settings::in_folder(PathBuf::new()).bytes;
-        if CacheSizes::of(&self) != CacheSizes::of(&plain)
+        if CacheSizes::of(&self) != CacheSizes::of(&defaults)
             || self.recorder.as_ref().is_some_and(is_recorder_sized)
         {
             tracing::warn!(
@@ -109,7 +109,7 @@ impl NodeBuilder {
     }
 
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
-        let start = || NodeSettings::from(self).start_tethered(OwnerLink::default(), embedded);
+        let start = || NodeSettings::from(self).start_with_owner(OwnerLink::default(), embedded);
         run_blocking(start).map_err(|error| system("cannot start a thread", error))?
     }
 

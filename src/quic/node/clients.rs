@@ -42,7 +42,7 @@ pub(super) struct Clients {
 struct Others {
     clients: Vec<WeakClient>,
     /// Whether the node shuts down, and therefore opens no more.
-    is_final: bool,
+    is_sealed: bool,
 }
 
 impl Clients {
@@ -58,7 +58,7 @@ impl Clients {
 
     pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
         let mut others = lock(&self.others);
-        if others.is_final {
+        if others.is_sealed {
             return Err(RaftNodeError::Stopped);
         }
         let environment = (self.open_socket)(SocketAddr::new(self.ip, 0)).map_err(EndpointError::from)?;
@@ -134,7 +134,7 @@ impl Clients {
 
     /// Refuses further clients, and returns the existing ones.
     fn seal(&self) -> ClosedOnDrop {
-        lock(&self.others).is_final = true;
+        lock(&self.others).is_sealed = true;
         ClosedOnDrop(self.all())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::oneshot;
 
 use super::clients::Clients;
-use super::termination::Ending;
+use super::termination::Termination;
 use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::quic::{Client, RaftNodeError};
@@ -16,7 +16,7 @@ pub(super) type Owner = Mutex<Option<oneshot::Sender<!>>>;
 pub(crate) struct NodeControl {
     pub(super) clients: Arc<Clients>,
     pub(crate) handle: Handle,
-    pub(super) ending: Arc<Ending>,
+    pub(super) termination: Arc<Termination>,
     pub(super) owner: Weak<Owner>,
 }
 
@@ -31,7 +31,7 @@ impl NodeControl {
 
     /// Does the same as [`RaftNode::stop`](crate::RaftNode::stop).
     pub(crate) async fn stop(&self) -> Result<(), RaftNodeError> {
-        self.ending.shut_down(|| self.clients.shut_down(self.handle.clone()));
+        self.termination.shut_down(|| self.clients.shut_down(self.handle.clone()));
         self.stopped().await
     }
 
@@ -44,6 +44,6 @@ impl NodeControl {
     }
 
     pub(crate) async fn stopped(&self) -> Result<(), RaftNodeError> {
-        self.ending.wait().await
+        self.termination.wait().await
     }
 }

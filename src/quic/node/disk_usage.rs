@@ -32,9 +32,9 @@ impl DiskUsage {
         let (running, stopped) = channel();
         std::thread::Builder::new().name("rivven disk usage".to_owned()).spawn(move || {
             loop {
-                let measured = rustix::fs::statvfs(&directory).ok().map(|found| Sample {
-                    used_bytes: found.f_blocks.saturating_sub(found.f_bfree).saturating_mul(found.f_frsize),
-                    free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
+                let measured = rustix::fs::statvfs(&directory).ok().map(|stats| Sample {
+                    used_bytes: stats.f_blocks.saturating_sub(stats.f_bfree).saturating_mul(stats.f_frsize),
+                    free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
                 });
                 *lock(&latest) = measured;
                 if stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Disconnected) {

@@ -37,7 +37,7 @@ pub(crate) struct Observers {
     pub(super) recorder: Option<Recorder>,
     pub(super) expiry: ExpiryGauge,
     pub(super) watcher: Watcher,
-    pub(super) of_owner: Option<OwnerObservers>,
+    pub(super) owner_observers: Option<OwnerObservers>,
 }
 
 /// The observers that only a [`RaftNode`](crate::RaftNode) has.
@@ -69,8 +69,11 @@ where
             now,
         )?;
         let comparison = Comparison::new(&settings.config, settings.options.virtual_nodes);
-        Ok(Box::new(|Observers { recorder, expiry, watcher, of_owner }| {
-            Box::new(Observed::new(node, ((recorder, (expiry, comparison)), (watcher, (observer, of_owner)))))
+        Ok(Box::new(|Observers { recorder, expiry, watcher, owner_observers }| {
+            Box::new(Observed::new(
+                node,
+                ((recorder, (expiry, comparison)), (watcher, (observer, owner_observers))),
+            ))
         }))
     }
 }

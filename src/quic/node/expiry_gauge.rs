@@ -12,19 +12,19 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ExpiryGauge {
     certificates: CertificateReloader,
-    next: Instant,
+    next_export_at: Instant,
 }
 
 impl ExpiryGauge {
     pub(super) fn new(certificates: CertificateReloader, now: Instant) -> ExpiryGauge {
-        ExpiryGauge { certificates, next: now + INTERVAL }
+        ExpiryGauge { certificates, next_export_at: now + INTERVAL }
     }
 }
 
 impl<S: StateMachine> Observer<S> for ExpiryGauge {
     fn settled(&mut self, now: Instant, _node: &Node<S>) {
-        if self.next <= now {
-            self.next = now + INTERVAL;
+        if self.next_export_at <= now {
+            self.next_export_at = now + INTERVAL;
             self.certificates.export_expiry();
         }
     }

@@ -34,24 +34,26 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     if config.clone().checked().is_ok_and(|checked| checked != *config) {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }
-    let Some(given) = &config.partitioning else { return warnings };
+    let Some(partitioning) = &config.partitioning else { return warnings };
     let default = Partitioning::default();
-    if !has_gossip && given.settings.fence_delay != default.settings.fence_delay {
+    if !has_gossip && partitioning.settings.fence_delay != default.settings.fence_delay {
         warnings.push(
             "without gossip, a crashed node is fenced only after the maximum silence, whatever the fence delay"
                 .to_owned(),
         );
     }
-    let longest_wait = given.replicas.replica.lag_max / 4;
-    if given.replicas.wait_max > longest_wait.max(default.replicas.wait_max) {
+    let longest_wait = partitioning.replicas.replica.lag_max / 4;
+    if partitioning.replicas.wait_max > longest_wait.max(default.replicas.wait_max) {
         warnings.push(format!(
             "a fetch waits for at most {longest_wait:?}, which is a quarter of the maximum lag of a replica"
         ));
     }
-    if given.settings.unfence_hold > given.settings.unfence_hold_max.max(default.settings.unfence_hold) {
+    if partitioning.settings.unfence_hold
+        > partitioning.settings.unfence_hold_max.max(default.settings.unfence_hold)
+    {
         warnings.push(format!(
             "the hold before a node is unfenced is at most {:?}",
-            given.settings.unfence_hold_max
+            partitioning.settings.unfence_hold_max
         ));
     }
     warnings
@@ -64,66 +66,66 @@ pub(crate) struct Comparison {
     weight: Option<u32>,
     virtual_nodes: Option<u32>,
     /// Time at which the node first knew a leader.
-    since: Option<Instant>,
+    leader_known_since: Option<Instant>,
     is_done: bool,
 }
 
 impl Comparison {
     pub(super) fn new(config: &Config, virtual_nodes: Option<u32>) -> Comparison {
-        let weight = config.partitioning.as_ref().map(|given| given.weight);
+        let weight = config.partitioning.as_ref().map(|partitioning| partitioning.weight);
         Comparison {
             votes: config.votes || config.peers.is_empty(),
             weight,
             virtual_nodes,
-            since: None,
+            leader_known_since: None,
             is_done: false,
         }
     }
 
     fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
         let id = node.status().node;
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         let ring = node.cluster_state().virtual_nodes();
         if let Some(given) = self.virtual_nodes
             && given != ring.unwrap_or(VIRTUAL_NODES)
         {
-            let kept = ring
+            let cluster_value = ring
                 .map_or("the size in each client's `PartitionSettings`".to_owned(), |ring| ring.to_string());
-            found.push(format!("`partitioning.virtual_nodes: {given}` applies only to a new cluster; this one keeps {kept}, so that no key moves"));
+            warnings.push(format!("`partitioning.virtual_nodes: {given}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
         }
         let stored = node.metadata().node(id).map(|record| record.weight);
         if let Some(given) = self.weight
             && let Some(stored) = stored
             && given != stored
         {
-            found.push(format!(
+            warnings.push(format!(
                 "the weight is {given}, but this node keeps the {stored} that the cluster has recorded"
             ));
         }
         if self.weight.is_none()
             && node.metadata().nodes().any(|(_, record)| record.state == NodeState::Active)
         {
-            found.push(
+            warnings.push(
                 "other nodes have `partitioning`, but this one does not; set it on all nodes".to_owned(),
             );
         }
         if !self.votes && node.membership().is_some_and(|members| members.voters().contains(&id)) {
-            found.push(
+            warnings.push(
                 "this node is a voter, because the setting for a learner applies only when a node joins"
                     .to_owned(),
             );
         }
-        found
+        warnings
     }
 }
 
 impl<S: StateMachine> Observer<S> for Comparison {
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        if self.is_done || node.standing().is_none_or(|standing| standing.leader.is_none()) {
+        if self.is_done || node.standing().is_none_or(|soft_state| soft_state.leader.is_none()) {
             return;
         }
-        let since = *self.since.get_or_insert(now);
-        self.is_done = since + SETTLED_AFTER <= now;
+        let leader_known_since = *self.leader_known_since.get_or_insert(now);
+        self.is_done = leader_known_since + SETTLED_AFTER <= now;
         if self.is_done {
             for warning in self.differences(node) {
                 tracing::warn!("{warning}");

@@ -27,7 +27,7 @@ use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watc
 use crate::flight::Key;
 use crate::node::{Caller, Durable, StartError};
 use crate::quic::connection::timeouts::Timeouts;
-use crate::quic::server::newcomers::JoinQueue;
+use crate::quic::server::joiners::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 use crate::storage::{Owner, Storage, StorageError, SystemFolder, open_folder};
 
@@ -132,16 +132,16 @@ pub(super) struct OwnerLink {
     /// Completes when the owner is dropped. `None` if the node has no owner.
     pub(super) owner: Option<oneshot::Receiver<!>>,
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
-    pub(super) _folder: Option<Arc<tempfile::TempDir>>,
+    pub(super) _temp_dir: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
-    pub(super) newcomers: Option<JoinQueue>,
+    pub(super) joiners: Option<JoinQueue>,
     pub(super) observers: Option<OwnerObservers>,
     /// Measures the file system, if the node has a data directory.
     pub(super) disk_usage: Option<DiskUsage>,
 }
 
 impl OwnerLink {
-    async fn ends(&mut self) {
+    async fn owner_dropped(&mut self) {
         match &mut self.owner {
             Some(owner) => _ = owner.await,
             None => core::future::pending().await,
@@ -151,16 +151,16 @@ impl OwnerLink {
 
 impl NodeSettings {
     /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
-    pub(super) fn start_tethered(
+    pub(super) fn start_with_owner(
         self,
-        mut tether: OwnerLink,
+        mut owner_link: OwnerLink,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
         let owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
-        let inside = span.enter();
+        let entered = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
         let salt = environment.entropy.stream("segment salt", 0).draw();
@@ -175,11 +175,11 @@ impl NodeSettings {
             stored.default_to(data_dir);
         }
         let disk_usage = DiskUsage::start(data_dir.clone());
-        tether.disk_usage = Some(disk_usage.map_err(|error| system("cannot start a thread", error))?);
-        drop(inside);
+        owner_link.disk_usage = Some(disk_usage.map_err(|error| system("cannot start a thread", error))?);
+        drop(entered);
         let clock = TokioClock::start();
         let parts = Parts { seams: environment, gossip, storage, durable, clock };
-        self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), tether, embedded)
+        self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), owner_link, embedded)
     }
 
     /// Starts the node, with a thread for its store.
@@ -187,10 +187,10 @@ impl NodeSettings {
     pub(super) fn start_on(
         self,
         parts: Parts<Box<dyn Storage>, BoxedClock>,
-        tether: OwnerLink,
+        owner_link: OwnerLink,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
-        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), tether, embedded)
+        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_link, embedded)
     }
 
     /// Starts the node. `start_workers` puts its store to work, and `spawn` runs its driver.
@@ -199,13 +199,13 @@ impl NodeSettings {
         parts: Parts<St, BoxedClock>,
         start_workers: fn(St, &mut dyn ObservedNode) -> io::Result<W>,
         spawn: Box<dyn FnOnce(DriverTask) -> DriverHandle + '_>,
-        mut tether: OwnerLink,
+        mut owner_link: OwnerLink,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
         self.check_identity()?;
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
-        let _inside = span.enter();
+        let _entered = span.enter();
         for warning in super::ignored::warnings(&self.config, self.config.gossip.is_some()) {
             tracing::warn!("{warning}");
         }
@@ -226,7 +226,7 @@ impl NodeSettings {
             limits: connections,
             timeouts: Timeouts::of_node(config.timing.election_timeout.end),
             recorder: trigger.clone(),
-            newcomers: tether.newcomers.take(),
+            joiners: owner_link.joiners.take(),
         };
         let mut transport =
             QuicTransport::start_with(&environment, &credentials, config.peers, &handle, settings)?;
@@ -237,15 +237,19 @@ impl NodeSettings {
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let expiry = ExpiryGauge::new(renewal.clone(), clock.now());
-        let mut node =
-            with_observers(Observers { recorder, expiry, watcher, of_owner: tether.observers.take() });
+        let mut node = with_observers(Observers {
+            recorder,
+            expiry,
+            watcher,
+            owner_observers: owner_link.observers.take(),
+        });
         let workers = start_workers(storage, &mut *node)
             .map_err(|error| system("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
         driver.inputs = inputs;
-        driver.describe_host(describe_host(&renewal, &handle, tether.disk_usage.take()));
+        driver.describe_host(host_describer(&renewal, &handle, owner_link.disk_usage.take()));
         tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
-        let run = async move { driver.run_until(tether.ends()).await };
+        let run = async move { driver.run_until(owner_link.owner_dropped()).await };
         let task = spawn(Box::pin(run.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })
     }
@@ -268,7 +272,7 @@ impl NodeSettings {
 }
 
 /// Returns the source of the vitals about the certificates and the disk.
-fn describe_host(
+fn host_describer(
     certificates: &CertificateReloader,
     handle: &Handle,
     disk_usage: Option<DiskUsage>,
@@ -296,13 +300,13 @@ pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     use std::net::ToSocketAddrs as _;
     let what = format!("cannot resolve this node's own address {name}");
     let found = name.as_str().to_socket_addrs().map_err(|error| system(&what, error))?;
-    listening(name, found).ok_or_else(|| system(&what, io::ErrorKind::NotFound.into()))
+    bind_address(name, found).ok_or_else(|| system(&what, io::ErrorKind::NotFound.into()))
 }
 
 /// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
 const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-fn listening(name: &PeerName, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+fn bind_address(name: &PeerName, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     let first = found.min_by_key(|address| address.ip().is_loopback())?;
     let is_unknown = first.ip() == DEBIAN_SELF && name.host().parse::<IpAddr>().is_err();
     Some(if is_unknown { SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), first.port()) } else { first })

@@ -101,6 +101,6 @@ pub(super) fn index_bytes(config: &Config) -> usize {
     config
         .partitioning
         .as_ref()
-        .map_or(0, |given| given.replicas.tail_bytes)
+        .map_or(0, |partitioning| partitioning.replicas.tail_bytes)
         .max(MemoryBudget::MIN.0 / CACHE_DIVISOR)
 }

@@ -141,8 +141,8 @@ impl RaftConfig {
         bind: Option<SocketAddr>,
         budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
-        let (mut config, credentials) = plan(&self)?;
-        let (data_dir, temporary) = data_folder(&self)?;
+        let (mut config, credentials) = build_config(&self)?;
+        let (data_dir, temporary) = data_directory(&self)?;
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
@@ -216,7 +216,7 @@ fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), Raft
 }
 
 /// Checks a configuration, and fills in the defaults.
-fn plan(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
+fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
     let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
     let distinct: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
     if distinct.len() != config.peers.len() + 1 {
@@ -246,14 +246,14 @@ fn address(config: &RaftConfig, node: u64) -> Result<PeerName, RaftNodeError> {
     if let Some(address) = config.addresses.get(&node) {
         return Ok(address.parse()?);
     }
-    let wrong = || RaftNodeError::Port { base_port: config.base_port, node };
+    let invalid_port = || RaftNodeError::Port { base_port: config.base_port, node };
     let port = u64::from(config.base_port).checked_add(node).and_then(|port| u16::try_from(port).ok());
-    Ok(format!("127.0.0.1:{}", port.ok_or_else(wrong)?).parse()?)
+    Ok(format!("127.0.0.1:{}", port.ok_or_else(invalid_port)?).parse()?)
 }
 
-fn data_folder(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
-    if let Some(folder) = &config.data_dir {
-        return Ok((folder.clone(), None));
+fn data_directory(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
+    if let Some(directory) = &config.data_dir {
+        return Ok((directory.clone(), None));
     }
     let temporary =
         tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;

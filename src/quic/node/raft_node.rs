@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::Clients;
 use super::control::{NodeControl, Owner};
-use super::termination::Ending;
+use super::termination::Termination;
 use crate::driver::{Handle, Watched, recorder};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, LinkState, NotReady, Reply, Request, Status};
@@ -94,7 +94,7 @@ pub struct RaftNode {
     pub(super) reachability: watch::Receiver<Reachability>,
     pub(super) renewal: CertificateReloader,
     pub(super) recorder: Option<recorder::Trigger>,
-    pub(super) ending: Arc<Ending>,
+    pub(super) termination: Arc<Termination>,
     /// Stops the node when it is dropped.
     pub(super) owner: Arc<Owner>,
 }
@@ -103,20 +103,20 @@ impl RaftNode {
     /// Returns the control of this node, which does not keep it running.
     pub(crate) fn control(&self) -> NodeControl {
         let clients = Arc::clone(&self.clients);
-        let ending = Arc::clone(&self.ending);
-        NodeControl { clients, handle: self.handle.clone(), ending, owner: Arc::downgrade(&self.owner) }
+        let termination = Arc::clone(&self.termination);
+        NodeControl { clients, handle: self.handle.clone(), termination, owner: Arc::downgrade(&self.owner) }
     }
 
     /// Runs a task until the node has stopped.
     #[cfg(feature = "config-base")]
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.ending.spawn(task);
+        self.termination.spawn(task);
     }
 
     /// Awaits `end` when the node has stopped, or drops it with the node.
     #[cfg(feature = "config-base")]
     pub(crate) fn end_with(&mut self, end: impl Future<Output = ()> + Send + 'static) {
-        self.ending.end_with(Box::pin(end));
+        self.termination.end_with(Box::pin(end));
     }
 
     /// Waits until the node is [ready](Health::ready).
@@ -132,7 +132,7 @@ impl RaftNode {
     ///
     /// Returns [`RaftNodeError::Stopped`] if the node stops first.
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
-        let mut reports_at = Instant::now() + PROGRESS_INTERVAL;
+        let mut next_report_at = Instant::now() + PROGRESS_INTERVAL;
         loop {
             let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
             if matches!(
@@ -146,9 +146,9 @@ impl RaftNode {
                 return Ok(());
             }
             if let Err(reason) = ready
-                && reports_at <= Instant::now()
+                && next_report_at <= Instant::now()
             {
-                reports_at = Instant::now() + PROGRESS_INTERVAL;
+                next_report_at = Instant::now() + PROGRESS_INTERVAL;
                 self.report_progress(&reason).await;
             }
             sleep(READY_INTERVAL).await;
@@ -203,7 +203,7 @@ impl RaftNode {
     ///
     /// Returns [`RaftNodeError::Driver`] with the reason if the node has stopped by itself.
     pub async fn stopped(&self) -> Result<(), RaftNodeError> {
-        self.ending.wait().await
+        self.termination.wait().await
     }
 
     /// Returns a client for the whole cluster.

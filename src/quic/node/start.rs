@@ -17,7 +17,7 @@ use super::launch::{DriverHandle, DriverTask, OwnerLink, system};
 use super::lineage_notifier::LineageNotifier;
 use super::reachability;
 use super::settings::NodeSettings;
-use super::termination::Ending;
+use super::termination::Termination;
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
 use crate::driver::disk::DiskWorkers;
@@ -175,7 +175,7 @@ impl RaftNode {
             settings,
             operator,
             temporary,
-            Box::new(|settings, tether| settings.start_tethered(tether, embedded)),
+            Box::new(|settings, owner_link| settings.start_with_owner(owner_link, embedded)),
         )
     }
 
@@ -208,13 +208,13 @@ impl RaftNode {
             ..builder.into()
         };
         let embedded = Box::new((state_machine, observer));
-        let start = |settings: NodeSettings, tether| {
+        let start = |settings: NodeSettings, owner_link| {
             let node = settings.config.id;
             settings.launch(
                 parts.erase(|disk| DiskWorkers::new(disk, node)),
                 |workers, _| Ok(workers),
                 Box::new(spawn),
-                tether,
+                owner_link,
                 embedded,
             )
         };
@@ -236,15 +236,15 @@ impl RaftNode {
         let environment = open_socket(SocketAddr::new(ip, 0))
             .map_err(|error| system(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, config.clone())?;
-        let (newcomers, reception) =
+        let (joiners, join_task) =
             settings.shared.take().map(|shared| join::member::open(client.clone(), shared)).unzip();
         let (owner, dropped) = oneshot::channel();
         let (observer, reachability) = reachability::watch();
         let notifier = LineageNotifier(settings.lineage_to.take());
         let observers = Some((Meter::default(), (observer, notifier)));
-        let tether =
-            OwnerLink { owner: Some(dropped), _folder: temporary, newcomers, observers, disk_usage: None };
-        let RunningNode { handle, watched, task, renewal, recorder } = start(settings, tether)?;
+        let owner_link =
+            OwnerLink { owner: Some(dropped), _temp_dir: temporary, joiners, observers, disk_usage: None };
+        let RunningNode { handle, watched, task, renewal, recorder } = start(settings, owner_link)?;
         client.attach(own_address, handle.clone());
         renewal.include(client.certificate_reloader());
         Ok(RaftNode {
@@ -254,7 +254,7 @@ impl RaftNode {
             reachability,
             renewal,
             recorder,
-            ending: Arc::new(Ending::new(task, reception.into_iter().collect())),
+            termination: Arc::new(Termination::new(task, join_task.into_iter().collect())),
             owner: Arc::new(Mutex::new(Some(owner))),
         })
     }

@@ -15,7 +15,7 @@ use crate::quic::signal::Signal;
 use crate::quic::task::boxed;
 use crate::quic::{BoxFuture, RaftNodeError};
 
-pub(super) struct Ending {
+pub(super) struct Termination {
     runtime: Handle,
     /// `None` from the first call of [`wait`](Self::wait).
     parts: Mutex<Option<RunningParts>>,
@@ -34,10 +34,10 @@ struct RunningParts {
     service: Option<BoxFuture<()>>,
 }
 
-impl Ending {
+impl Termination {
     /// Call this on the runtime of the node.
-    pub(super) fn new(driver: DriverHandle, tasks: JoinSet<()>) -> Ending {
-        Ending {
+    pub(super) fn new(driver: DriverHandle, tasks: JoinSet<()>) -> Termination {
+        Termination {
             runtime: Handle::current(),
             parts: Mutex::new(Some(RunningParts { driver, tasks, service: None })),
             result: Arc::default(),

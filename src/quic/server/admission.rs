@@ -35,10 +35,10 @@ use crate::quic::connection::timeouts::IDLE_TIMEOUT;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a peer waits until its handshake may begin. quinn abandons a handshake that has waited for the
 /// idle timeout, which would count as a failure of the peer.
-const TURN_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_sub(Duration::from_millis(500));
+const PERMIT_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Number of failures that an unfinished handshake counts as. It occupies a permit for the whole timeout, so it costs
 /// more than a failed one.
-const STALLED_COUNTS_AS: u32 = 10;
+const STALLED_HANDSHAKE_WEIGHT: u32 = 10;
 /// Minimum time between two log lines for the same address and reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of tracked pairs of address and reason. Beyond it, a pair that was last logged more than a minute
@@ -59,9 +59,9 @@ pub(in crate::quic) struct Admission {
 }
 
 struct LogThrottle {
-    at: Instant,
+    logged_at: Instant,
     /// Number of repetitions since the last log line.
-    since: u64,
+    suppressed: u64,
 }
 
 impl Admission {
@@ -94,7 +94,7 @@ impl Admission {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
-        if lock(&self.failures).are_too_many(from.ip(), Instant::now()) {
+        if lock(&self.failures).is_rate_limited(from.ip(), Instant::now()) {
             self.record_rejection(
                 from,
                 Reason::TooManyFailures,
@@ -112,7 +112,7 @@ impl Admission {
             let _ = incoming.retry();
             return Err(None);
         }
-        let Ok(_turn) = timeout(TURN_TIMEOUT, self.handshakes.acquire()).await else {
+        let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.handshakes.acquire()).await else {
             // Other handshakes caused the delay, so it does not count as a failure of this address.
             self.record_rejection(
                 from,
@@ -131,11 +131,11 @@ impl Admission {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
                 if is_address_validated {
-                    self.record_failures(from.ip(), STALLED_COUNTS_AS);
+                    self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
                 }
                 self.record_rejection(from, Reason::Handshake, &"it did not complete its handshake in time");
             }
-            Ok(Err(error)) if has_given_up(&error) => {
+            Ok(Err(error)) if is_aborted_by_peer(&error) => {
                 tracing::debug!(%from, "the peer aborted its handshake: {error}");
             }
             // A client that has lost its access must not lock out the others on its host. Anyone can fetch the
@@ -149,9 +149,9 @@ impl Admission {
                 let reason = Reason::of(&error);
                 // A client sends its certificate in its second flight. So a peer that is rejected for its
                 // certificate, or for having none, has received our answer to the first, and owns its address.
-                let is_judged =
-                    matches!(error, ConnectionError::TransportError(_)) && reason.is_of_certificates();
-                if is_judged || is_address_validated {
+                let is_certificate_rejected =
+                    matches!(error, ConnectionError::TransportError(_)) && reason.is_certificate_error();
+                if is_certificate_rejected || is_address_validated {
                     self.record_failures(from.ip(), 1);
                 }
                 self.record_rejection(from, reason, &error);
@@ -172,7 +172,7 @@ impl Admission {
     /// minute.
     pub(in crate::quic) fn record_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) {
         let Some(since) = self.log_rejection(from, reason, why) else { return };
-        if reason.is_of_certificates() {
+        if reason.is_certificate_error() {
             audit::write(None, Some(from), "connect", Err(&why.to_string()), since);
         }
     }
@@ -193,22 +193,22 @@ impl Admission {
         if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&(from, reason)) {
             let oldest = log_throttles
                 .iter()
-                .min_by_key(|(_, log_throttle)| log_throttle.at)
-                .map(|(key, log_throttle)| (*key, log_throttle.at));
+                .min_by_key(|(_, log_throttle)| log_throttle.logged_at)
+                .map(|(key, log_throttle)| (*key, log_throttle.logged_at));
             match oldest {
                 Some((key, at)) if now.duration_since(at) >= LOG_INTERVAL => _ = log_throttles.remove(&key),
                 Some(_) | None => from = OTHER_ADDRESSES,
             }
         }
         if let Some(log_throttle) = log_throttles.get_mut(&(from, reason)) {
-            if now.duration_since(log_throttle.at) < LOG_INTERVAL {
-                log_throttle.since += 1;
+            if now.duration_since(log_throttle.logged_at) < LOG_INTERVAL {
+                log_throttle.suppressed += 1;
                 return None;
             }
-            log_throttle.at = now;
-            return Some(core::mem::take(&mut log_throttle.since));
+            log_throttle.logged_at = now;
+            return Some(core::mem::take(&mut log_throttle.suppressed));
         }
-        log_throttles.insert((from, reason), LogThrottle { at: now, since: 0 });
+        log_throttles.insert((from, reason), LogThrottle { logged_at: now, suppressed: 0 });
         Some(0)
     }
 }
@@ -218,7 +218,7 @@ impl Admission {
 const NO_LONGER_NEEDED: [u64; 2] = [0, 0xc];
 
 /// Checks whether the peer itself has ended the handshake, for example because it was stopped. This is no failure.
-fn has_given_up(error: &ConnectionError) -> bool {
+fn is_aborted_by_peer(error: &ConnectionError) -> bool {
     match error {
         ConnectionError::ConnectionClosed(close) => NO_LONGER_NEEDED.contains(&u64::from(close.error_code)),
         ConnectionError::ApplicationClosed(_) | ConnectionError::Reset | ConnectionError::LocallyClosed => {
@@ -233,8 +233,8 @@ fn has_given_up(error: &ConnectionError) -> bool {
 
 /// Replaces control characters, so that text from a peer stays on one log line and cannot send commands to a
 /// terminal.
-fn one_line(words: &str) -> String {
-    words.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+fn one_line(text: &str) -> String {
+    text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
 #[cfg(test)]
@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn control_characters_from_peers_are_not_logged() {
-        let words = one_line("no\r\nERROR node 1 has halted\u{1b}[2J\u{85}");
-        assert_eq!(words, "no  ERROR node 1 has halted [2J ");
+        let text = one_line("no\r\nERROR node 1 has halted\u{1b}[2J\u{85}");
+        assert_eq!(text, "no  ERROR node 1 has halted [2J ");
     }
 
     fn address(number: u32) -> IpAddr {

@@ -39,7 +39,7 @@ impl Failures {
     }
 
     /// Checks whether `from` has too many recent failures and must be refused.
-    pub(in crate::quic) fn are_too_many(&mut self, from: IpAddr, now: Instant) -> bool {
+    pub(in crate::quic) fn is_rate_limited(&mut self, from: IpAddr, now: Instant) -> bool {
         let Some(at) = self.forgiven_at.get(&from) else { return false };
         if *at <= now {
             self.forgiven_at.remove(&from);
@@ -64,16 +64,16 @@ mod tests {
         let mut failures = Failures::default();
         let now = Instant::now();
         for _ in 0..FAILURES_MAX {
-            assert!(!failures.are_too_many(address(1), now));
+            assert!(!failures.is_rate_limited(address(1), now));
             failures.add(address(1), now);
         }
-        assert!(failures.are_too_many(address(1), now));
-        assert!(!failures.are_too_many(address(2), now), "this is another address");
+        assert!(failures.is_rate_limited(address(1), now));
+        assert!(!failures.is_rate_limited(address(2), now), "this is another address");
         let later = now + FORGIVEN_AFTER;
-        assert!(!failures.are_too_many(address(1), later));
+        assert!(!failures.is_rate_limited(address(1), later));
         failures.add(address(1), later);
-        assert!(failures.are_too_many(address(1), later));
-        assert!(!failures.are_too_many(address(1), later + FORGIVEN_AFTER * FAILURES_MAX));
+        assert!(failures.is_rate_limited(address(1), later));
+        assert!(!failures.is_rate_limited(address(1), later + FORGIVEN_AFTER * FAILURES_MAX));
         assert!(failures.forgiven_at.is_empty(), "who is forgiven is forgotten");
     }
 
@@ -88,7 +88,7 @@ mod tests {
             failures.add(address(number), now);
         }
         assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
-        assert!(failures.are_too_many(address(0), now), "who has failed most is remembered longest");
+        assert!(failures.is_rate_limited(address(0), now), "who has failed most is remembered longest");
     }
 
     #[test]

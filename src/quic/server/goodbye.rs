@@ -15,7 +15,7 @@ const LINGER: Duration = Duration::from_millis(50);
 /// Maximum time for the callers to acknowledge their goodbyes.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of permits for streams, which is no limit in practice.
-const STREAMS: u16 = u16::MAX;
+const STREAM_PERMITS: u16 = u16::MAX;
 
 /// The signal to all request streams of a node, or of one connection.
 ///
@@ -32,7 +32,7 @@ impl Default for ShutdownSignal {
     fn default() -> ShutdownSignal {
         ShutdownSignal {
             signal: Arc::new(Semaphore::new(0)),
-            streams: Arc::new(Semaphore::new(STREAMS.into())),
+            streams: Arc::new(Semaphore::new(STREAM_PERMITS.into())),
         }
     }
 }
@@ -44,25 +44,25 @@ impl ShutdownSignal {
     }
 
     /// Waits until the streams are to end.
-    pub(super) async fn due(&self) {
+    pub(super) async fn raised(&self) {
         let _ = self.signal.acquire().await;
     }
 
-    pub(super) fn is_due(&self) -> bool {
+    pub(super) fn is_raised(&self) -> bool {
         self.signal.is_closed()
     }
 
     /// Ends all streams, and waits until their callers know it.
-    pub(in crate::quic) async fn say(&self) {
-        if self.streams.available_permits() < STREAMS.into() {
+    pub(in crate::quic) async fn end_streams(&self) {
+        if self.streams.available_permits() < STREAM_PERMITS.into() {
             sleep(LINGER).await;
         }
-        self.say_within(TIMEOUT).await;
+        self.end_streams_within(TIMEOUT).await;
     }
 
     /// Like [`end_streams`](Self::end_streams), but reads no further request, and has another time limit.
-    pub(super) async fn say_within(&self, limit: Duration) {
+    pub(super) async fn end_streams_within(&self, limit: Duration) {
         self.signal.close();
-        let _ = timeout(limit, self.streams.acquire_many(STREAMS.into())).await;
+        let _ = timeout(limit, self.streams.acquire_many(STREAM_PERMITS.into())).await;
     }
 }

@@ -10,13 +10,13 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::quic::connection::quota::{Quota, QuotaKey, Reservation};
 
-pub(super) struct Seats {
+pub(super) struct ConnectionPermits {
     quota: Arc<Quota>,
-    taken: Mutex<Taken>,
+    acquired: Mutex<Acquired>,
 }
 
 #[derive(Default)]
-struct Taken {
+struct Acquired {
     /// One reservation for each connection of a socket. Only the last one can be missing.
     by_socket: SortedMap<SocketAddr, Vec<Option<Reservation>>>,
     /// Number of missing reservations.
@@ -24,52 +24,52 @@ struct Taken {
 }
 
 /// Counts one connection until it is dropped.
-pub(super) struct Seat<'a> {
-    seats: &'a Seats,
+pub(super) struct ConnectionPermit<'a> {
+    connection_permits: &'a ConnectionPermits,
     socket: SocketAddr,
 }
 
-impl Seats {
-    pub(super) fn new(limit: usize) -> Seats {
-        Seats {
+impl ConnectionPermits {
+    pub(super) fn new(limit: usize) -> ConnectionPermits {
+        ConnectionPermits {
             quota: Quota::new(limit, metrics::gauge!("rivven_client_connections")),
-            taken: Mutex::default(),
+            acquired: Mutex::default(),
         }
     }
 
-    pub(super) fn take(&self, holder: QuotaKey, socket: SocketAddr) -> Option<Seat<'_>> {
-        let mut taken = lock(&self.taken);
+    pub(super) fn take(&self, holder: QuotaKey, socket: SocketAddr) -> Option<ConnectionPermit<'_>> {
+        let mut acquired = lock(&self.acquired);
         let mut reservation = self.quota.reservation_for(holder);
         if reservation.try_grow(1) {
-            taken.by_socket.entry(socket).or_default().insert(0, Some(reservation));
+            acquired.by_socket.entry(socket).or_default().insert(0, Some(reservation));
         } else {
-            let own = taken.by_socket.get_mut(&socket)?;
-            let are_all_counted = own.last().is_some_and(Option::is_some);
+            let reservations = acquired.by_socket.get_mut(&socket)?;
+            let are_all_counted = reservations.last().is_some_and(Option::is_some);
             if !are_all_counted {
                 return None;
             }
-            own.push(None);
-            taken.uncounted += 1;
+            reservations.push(None);
+            acquired.uncounted += 1;
         }
-        Some(Seat { seats: self, socket })
+        Some(ConnectionPermit { connection_permits: self, socket })
     }
 
     /// Returns the number of connections beyond the limit, which must not displace those of nodes and operators.
     pub(super) fn uncounted(&self) -> usize {
-        lock(&self.taken).uncounted
+        lock(&self.acquired).uncounted
     }
 }
 
-impl Drop for Seat<'_> {
+impl Drop for ConnectionPermit<'_> {
     fn drop(&mut self) {
-        let Taken { by_socket, uncounted } = &mut *lock(&self.seats.taken);
-        let Some(own) = by_socket.get_mut(&self.socket) else { return };
-        if let Some(reservation) = own.pop()
+        let Acquired { by_socket, uncounted } = &mut *lock(&self.connection_permits.acquired);
+        let Some(reservations) = by_socket.get_mut(&self.socket) else { return };
+        if let Some(reservation) = reservations.pop()
             && reservation.is_none()
         {
             *uncounted -= 1;
         }
-        if own.is_empty() {
+        if reservations.is_empty() {
             by_socket.remove(&self.socket);
         }
     }

@@ -159,7 +159,7 @@ impl Authority {
     /// Returns whether a file has any content but the certificates of generated CAs.
     #[cfg(feature = "config-base")]
     pub(crate) fn is_foreign(path: &Path) -> bool {
-        path.metadata().is_ok_and(|found| found.len() > 0)
+        path.metadata().is_ok_and(|metadata| metadata.len() > 0)
             && !read_certificates(path).is_ok_and(|all| all.iter().all(|it| generated_name(it).is_some()))
     }
 
@@ -170,7 +170,7 @@ impl Authority {
     /// Returns [`CredentialsError::Unwritable`] if the permissions cannot be changed.
     pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
         let path = dir.join(KEY_FILE);
-        let protected = fs::File::open(&path).and_then(|file| keep_secret(&file));
+        let protected = fs::File::open(&path).and_then(|file| restrict_to_owner(&file));
         protected.map_err(|error| unwritable(&path, &error))
     }
 
@@ -317,8 +317,8 @@ impl Authority {
 
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
-    let begins = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
-    String::from_utf8(subject[begins + COMMON_NAME.len()..].to_vec()).ok()
+    let start = subject.windows(COMMON_NAME.len()).position(|part| part == COMMON_NAME.as_bytes())?;
+    String::from_utf8(subject[start + COMMON_NAME.len()..].to_vec()).ok()
 }
 
 fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {
@@ -372,12 +372,12 @@ fn serial_number(public_key: &[u8]) -> SerialNumber {
 
 /// Restricts a file to its owner.
 #[cfg(unix)]
-fn keep_secret(file: &fs::File) -> std::io::Result<()> {
+fn restrict_to_owner(file: &fs::File) -> std::io::Result<()> {
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
 }
 
 #[cfg(not(unix))]
-fn keep_secret(_file: &fs::File) -> std::io::Result<()> {
+fn restrict_to_owner(_file: &fs::File) -> std::io::Result<()> {
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::X509Certificate;
 
-use super::files::{Draft, Visibility, write_file};
+use super::files::{StagedFile, Visibility, write_file};
 use super::identity::holder_of;
 use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
@@ -97,8 +97,14 @@ impl Credentials {
             ));
         }
         let mut keys = read_keys(key)?;
-        let own = keys.iter().position(|key| keys.len() == 1 || is_for_key(&chain[0], key));
-        Ok(Credentials { authorities, chain, key: keys.swap_remove(own.unwrap_or(0)), identity, sender })
+        let key_index = keys.iter().position(|key| keys.len() == 1 || is_for_key(&chain[0], key));
+        Ok(Credentials {
+            authorities,
+            chain,
+            key: keys.swap_remove(key_index.unwrap_or(0)),
+            identity,
+            sender,
+        })
     }
 
     /// Writes the certificate with its intermediate CAs to one file, and the private key to another or to the same.
@@ -167,7 +173,7 @@ impl Credentials {
     /// Removes the CAs from the chain that lead to no trusted one, because the reader of a single file would trust them.
     pub(in crate::quic) fn trim_chain(&mut self) {
         // Like the verifier, this ignores the IDs of keys.
-        let is_below = |certificate: &[u8], other: &[u8]| {
+        let is_issued_by = |certificate: &[u8], other: &[u8]| {
             let Some(certificate) = parse(certificate) else { return false };
             let Some(other) = parse(other) else { return false };
             certificate.issuer().as_raw() == other.subject().as_raw()
@@ -175,7 +181,7 @@ impl Credentials {
         let mut trusted = self.authorities.clone();
         let mut unneeded = self.chain[1..].to_vec();
         while let Some(position) =
-            unneeded.iter().position(|ca| trusted.iter().any(|other| ca == other || is_below(ca, other)))
+            unneeded.iter().position(|ca| trusted.iter().any(|other| ca == other || is_issued_by(ca, other)))
         {
             trusted.push(unneeded.remove(position));
         }
@@ -192,7 +198,7 @@ impl Credentials {
             }
         }
         let sections = distinct.iter().map(|certificate| certificates_in_pem([certificate]));
-        Vec::from_iter(sections.chain([key_in_pem(&self.key)])).join("\n")
+        Vec::from_iter(sections.chain([key_to_pem(&self.key)])).join("\n")
     }
 
     /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
@@ -210,29 +216,29 @@ pub(super) fn write_pair(
     key_path: &Path,
     key: &PrivateKeyDer<'_>,
 ) -> Result<(), CredentialsError> {
-    let key = key_in_pem(key);
-    let first = Draft::prepare(path, certificates.as_ref(), Visibility::Everyone)
+    let key = key_to_pem(key);
+    let first = StagedFile::prepare(path, certificates.as_ref(), Visibility::Everyone)
         .map_err(|error| unwritable(path, &error))?;
-    let second = Draft::prepare(key_path, key.as_bytes(), Visibility::Owner)
+    let second = StagedFile::prepare(key_path, key.as_bytes(), Visibility::Owner)
         .map_err(|error| unwritable(key_path, &error))?;
     first.publish().map_err(|error| unwritable(path, &error))?;
     second.publish().map_err(|error| unwritable(key_path, &error))
 }
 
 pub(crate) fn certificates_in_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
-    certificates.into_iter().map(|der| in_pem("CERTIFICATE", der.as_ref())).collect()
+    certificates.into_iter().map(|der| encode_pem("CERTIFICATE", der.as_ref())).collect()
 }
 
-fn key_in_pem(key: &PrivateKeyDer<'_>) -> String {
+fn key_to_pem(key: &PrivateKeyDer<'_>) -> String {
     let label = match key {
         PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
         PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
     };
-    in_pem(label, key.secret_der())
+    encode_pem(label, key.secret_der())
 }
 
-fn in_pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     ::pem::encode_config(
         &::pem::Pem::new(label, der),
         ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF),
@@ -341,8 +347,8 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
         unreadable(path, format!("{error}{advice}"))
     })?;
     // PEM is ASCII, so dropping the zero bytes decodes UTF-16 in either byte order.
-    let marks = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"];
-    let text = marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
+    let byte_order_marks = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"];
+    let text = byte_order_marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
     let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
     let separator = if text.contains(&b'\n') { b'\n' } else { b'\r' };
     Ok(text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n'))
@@ -360,7 +366,7 @@ pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError
 pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.map_err(|error| unreadable(path, what_is_wrong(&error)))?;
+    let certificates = certificates.map_err(|error| unreadable(path, describe_pem_error(&error)))?;
     if certificates.is_empty() {
         return Err(unreadable(path, "it contains no certificate in PEM format".to_owned()));
     }
@@ -379,7 +385,7 @@ pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, Cred
         } else if matches!(error, pem::Error::NoItemsFound) {
             "it contains no private key in PEM format".to_owned()
         } else {
-            what_is_wrong(&error)
+            describe_pem_error(&error)
         };
         unreadable(path, reason)
     })
@@ -398,7 +404,7 @@ pub(crate) fn unwritable(path: &Path, error: &std::io::Error) -> CredentialsErro
 }
 
 /// Describes an error in a PEM file without quoting its content, which may be a private key.
-fn what_is_wrong(error: &pem::Error) -> String {
+fn describe_pem_error(error: &pem::Error) -> String {
     if let pem::Error::Io(error) = error {
         return error.to_string();
     }
@@ -571,7 +577,7 @@ mod tests {
         let path = folder.path().join("client.pem");
         let [old, new] = [1 << 33, 1 << 34].map(|expires| client(&authority, "shop.client", expires));
         let stranger = client(&authority, "other.client", 1 << 35);
-        let invalid_key = in_pem("PRIVATE KEY", b"invalid");
+        let invalid_key = encode_pem("PRIVATE KEY", b"invalid");
         for (parts, expected) in [
             ([old.to_pem(), new.to_pem()], &new),
             ([new.to_pem(), old.to_pem()], &new),
@@ -606,7 +612,7 @@ mod tests {
         let path = folder.path().join("client.pem");
         let website = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
         for (text, reason) in [
-            (key_in_pem(&own.key), "no certificate"),
+            (key_to_pem(&own.key), "no certificate"),
             (certificates_in_pem(&own.chain), "append ca.pem"),
             (certificates_in_pem(&own.authorities).repeat(2), "DNS names: none"),
             (website.cert.pem(), "DNS names: example.com"),

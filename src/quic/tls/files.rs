@@ -21,49 +21,56 @@ pub(crate) enum Visibility {
 
 /// Creates or replaces a file, and syncs it.
 pub(crate) fn write_file(path: &Path, content: &[u8], visibility: Visibility) -> io::Result<()> {
-    Draft::prepare(path, content, visibility)?.publish()
+    StagedFile::prepare(path, content, visibility)?.publish()
 }
 
 /// The next content of a file. Files that belong together are all prepared before the first one is published.
-pub(super) struct Draft<'a> {
+pub(super) struct StagedFile<'a> {
     target: PathBuf,
     content: &'a [u8],
-    way: Way,
+    method: WriteMethod,
 }
 
-enum Way {
+enum WriteMethod {
     Rename(NamedTempFile),
     InPlace(File),
     /// Opening it by its name would lose its offset.
     StandardOutput,
 }
 
-impl<'a> Draft<'a> {
-    pub(super) fn prepare(path: &Path, content: &'a [u8], visibility: Visibility) -> io::Result<Draft<'a>> {
+impl<'a> StagedFile<'a> {
+    pub(super) fn prepare(
+        path: &Path,
+        content: &'a [u8],
+        visibility: Visibility,
+    ) -> io::Result<StagedFile<'a>> {
         let existing = match fs::metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            found => Some(found?),
+            metadata => Some(metadata?),
         };
         let target = resolve(path);
-        let in_place = || File::options().write(true).open(path).map(Way::InPlace);
-        let way = if ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path) {
-            Way::StandardOutput
-        } else if existing.as_ref().is_some_and(|found| !found.is_file() || system::is_shared(path, found)) {
+        let in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
+        let method = if ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path) {
+            WriteMethod::StandardOutput
+        } else if existing
+            .as_ref()
+            .is_some_and(|metadata| !metadata.is_file() || system::is_shared(path, metadata))
+        {
             in_place()?
         } else {
-            match write_beside(&target, content, existing.as_ref(), visibility) {
+            match write_temporary(&target, content, existing.as_ref(), visibility) {
                 Err(error) if existing.is_some() && is_forbidden(&error) => in_place()?,
-                written => Way::Rename(written?),
+                written => WriteMethod::Rename(written?),
             }
         };
-        Ok(Draft { target, content, way })
+        Ok(StagedFile { target, content, method })
     }
 
     pub(super) fn publish(self) -> io::Result<()> {
-        let mut file = match self.way {
-            Way::StandardOutput => return io::stdout().write_all(self.content),
-            Way::InPlace(file) => file,
-            Way::Rename(file) => match file.persist(&self.target) {
+        let mut file = match self.method {
+            WriteMethod::StandardOutput => return io::stdout().write_all(self.content),
+            WriteMethod::InPlace(file) => file,
+            WriteMethod::Rename(file) => match file.persist(&self.target) {
                 Ok(_) => return system::sync_directory(directory_of(&self.target)),
                 Err(failed) if is_forbidden(&failed.error) => {
                     File::options().write(true).open(&self.target)?
@@ -98,7 +105,7 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn write_beside(
+fn write_temporary(
     target: &Path,
     content: &[u8],
     existing: Option<&Metadata>,
@@ -118,9 +125,9 @@ mod system {
     use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
 
     /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
-    pub(super) fn is_shared(path: &Path, found: &Metadata) -> bool {
+    pub(super) fn is_shared(path: &Path, metadata: &Metadata) -> bool {
         let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
-        is_descriptor || found.nlink() > 1 || has_access_list(path)
+        is_descriptor || metadata.nlink() > 1 || has_access_list(path)
     }
 
     #[cfg(target_os = "linux")]

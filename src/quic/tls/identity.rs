@@ -55,11 +55,11 @@ pub enum IdentityError {
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
     /// The certificate contains none of the expected names; issue one with `rivven-cluster certs`.
-    #[error("the certificate names no node, client or operator; its DNS names: {}", listed(.0))]
+    #[error("the certificate names no node, client or operator; its DNS names: {}", join_names(.0))]
     Nameless(Vec<String>),
 }
 
-fn listed(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 

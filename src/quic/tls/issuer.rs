@@ -24,7 +24,7 @@ static ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
 /// Those that only aws-lc-rs has.
-static FURTHER_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
+static EXTRA_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
     #[cfg(feature = "quic-aws-lc-rs")]
     (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
 ];
@@ -110,8 +110,8 @@ impl Issuer {
         let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|it| parse(it)).collect();
         let own = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
-        let ends = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
-        params.not_after = ends.fold(params.not_after, Ord::min).max(params.not_before);
+        let expiries = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
+        params.not_after = expiries.fold(params.not_after, Ord::min).max(params.not_before);
         let draft =
             params.signed_by(key, &rcgen::Issuer::new(CertificateParams::default(), Unsigned(algorithm)))?;
         let mut parts = split(draft.der())?;
@@ -148,16 +148,16 @@ fn verify(
     root: &CertificateDer<'_>,
     usage: KeyUsage,
 ) -> Result<(), webpki::Error> {
-    let own = EndEntityCert::try_from(&chain[0])?;
+    let end_entity = EndEntityCert::try_from(&chain[0])?;
     let anchors = [webpki::anchor_from_trusted_cert(root)?];
     let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
     let algorithms = crypto_provider().signature_verification_algorithms.all;
-    own.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None).map(drop)
+    end_entity.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None).map(drop)
 }
 
 fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
     let key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
-    let mut all = ALGORITHMS.iter().chain(FURTHER_ALGORITHMS);
+    let mut all = ALGORITHMS.iter().chain(EXTRA_ALGORITHMS);
     all.find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, *algorithm)))
 }
 

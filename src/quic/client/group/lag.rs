@@ -12,7 +12,7 @@ use crate::base::sorted_map::SortedMap;
 pub(super) struct Lags {
     of: SortedMap<u32, (Offset, Offset)>,
     /// The sum for all members of the group in this process.
-    shown: Gauge,
+    gauge: Gauge,
 }
 
 fn lag(next: Offset, end: Offset) -> u64 {
@@ -21,9 +21,9 @@ fn lag(next: Offset, end: Offset) -> u64 {
 
 impl Lags {
     pub(super) fn new(group: &str, topic: &str) -> Lags {
-        let shown = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
-        shown.increment(0);
-        Lags { of: SortedMap::new(), shown }
+        let gauge = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
+        gauge.increment(0);
+        Lags { of: SortedMap::new(), gauge }
     }
 
     /// Notes a read that began at `first`. All earlier records are delivered.
@@ -62,7 +62,7 @@ impl Lags {
         };
         let [before, after] =
             [before, offsets].map(|it| saturating_u32(it.map_or(0, |(next, end)| lag(next, end))));
-        self.shown.increment(f64::from(after) - f64::from(before));
+        self.gauge.increment(f64::from(after) - f64::from(before));
     }
 }
 

@@ -20,30 +20,30 @@ pub(super) struct Ceiling {
     /// Bytes that were acknowledged in the current period.
     period_bytes: u64,
     /// Bytes that were acknowledged per period before that.
-    previous: u64,
+    previous_bytes: u64,
     /// Whether the path has a queue of more than half the maximum.
-    is_queued: bool,
+    has_queue: bool,
 }
 
 impl Ceiling {
     pub(super) fn new(now: Instant) -> Ceiling {
-        Ceiling { period_start: now, period_bytes: 0, previous: 0, is_queued: false }
+        Ceiling { period_start: now, period_bytes: 0, previous_bytes: 0, has_queue: false }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        if self.is_queued { self.period_bytes.max(self.previous) + EXTRA_BYTES } else { u64::MAX }
+        if self.has_queue { self.period_bytes.max(self.previous_bytes) + EXTRA_BYTES } else { u64::MAX }
     }
 
     /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
     pub(super) fn acknowledge(&mut self, now: Instant, bytes: u64, shortest: Duration, smoothed: Duration) {
         let length = shortest + QUEUE_MAX;
         if now >= self.period_start + length {
-            self.previous = scale(self.period_bytes, length, now - self.period_start);
+            self.previous_bytes = scale(self.period_bytes, length, now - self.period_start);
             self.period_start = now;
             self.period_bytes = 0;
         }
         self.period_bytes += bytes;
-        self.is_queued = smoothed > shortest + QUEUE_MAX / 2;
+        self.has_queue = smoothed > shortest + QUEUE_MAX / 2;
     }
 }
 

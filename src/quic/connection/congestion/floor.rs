@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::time::Instant;
 
 /// Round trips after a loss in which the floor stays as it is. Retransmissions stall the streams meanwhile.
-const CALM_ROUND_TRIPS: u32 = 4;
+const RECOVERY_ROUND_TRIPS: u32 = 4;
 /// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
 const QUEUE_MAX: Duration = Duration::from_millis(30);
 
@@ -18,7 +18,7 @@ pub(super) struct Floor {
     margin: u64,
     /// The delivered bytes when the path last showed a queue. More without a queue means that another flow has ended, and the
     /// floor then doubles.
-    queued_at: Option<u64>,
+    delivered_when_queued: Option<u64>,
     /// Start of the current round trip.
     round_start: Instant,
     /// Bytes that were acknowledged in it.
@@ -33,7 +33,7 @@ impl Floor {
         Floor {
             delivered: 0,
             margin: 0,
-            queued_at: None,
+            delivered_when_queued: None,
             round_start: now,
             round_bytes: 0,
             is_app_limited: false,
@@ -55,16 +55,18 @@ impl Floor {
         smoothed: Duration,
     ) {
         if now > self.round_start + shortest {
-            if self.lost_at.is_none_or(|at| at + smoothed * CALM_ROUND_TRIPS < now) {
-                let least = if self.is_app_limited { self.delivered } else { 0 };
-                self.delivered = scale(self.round_bytes, shortest, now - self.round_start).max(least);
+            if self.lost_at.is_none_or(|at| at + smoothed * RECOVERY_ROUND_TRIPS < now) {
+                let delivered_min = if self.is_app_limited { self.delivered } else { 0 };
+                self.delivered = scale(self.round_bytes, shortest, now - self.round_start).max(delivered_min);
                 let queue = QUEUE_MAX.min(shortest / 4);
                 if smoothed > shortest + queue / 2 {
-                    self.queued_at = Some(self.delivered);
+                    self.delivered_when_queued = Some(self.delivered);
                 }
                 // The margin alone gains up to a quarter while another flow stalls for one round trip.
-                let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
-                self.margin = if is_freed { self.delivered } else { scale(self.delivered, queue, shortest) };
+                let has_spare_capacity =
+                    self.delivered_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered);
+                self.margin =
+                    if has_spare_capacity { self.delivered } else { scale(self.delivered, queue, shortest) };
             }
             self.round_start = now;
             self.round_bytes = 0;

@@ -30,15 +30,15 @@ use self::shortest::ShortestRoundTrip;
 pub(super) const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
 
 /// Creates the controller of each connection.
-pub(super) struct Congestion;
+pub(super) struct CongestionFactory;
 
-struct Corrected {
+struct CorrectedCubic {
     cubic: Box<dyn Controller>,
     floor: Floor,
     ceiling: Ceiling,
     shortest: ShortestRoundTrip,
     /// Time of the first acknowledgement.
-    answered: Option<Instant>,
+    first_ack_at: Option<Instant>,
     recovery: Option<Recovery>,
 }
 
@@ -50,24 +50,24 @@ struct Recovery {
     surviving_bytes: u64,
 }
 
-impl ControllerFactory for Congestion {
+impl ControllerFactory for CongestionFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(INITIAL_WINDOW_BYTES);
-        Box::new(Corrected {
+        Box::new(CorrectedCubic {
             cubic: Arc::new(cubic).build(now, mtu),
             floor: Floor::new(now),
             ceiling: Ceiling::new(now),
             shortest: ShortestRoundTrip::new(now),
-            answered: None,
+            first_ack_at: None,
             recovery: None,
         })
     }
 }
 
-impl Controller for Corrected {
+impl Controller for CorrectedCubic {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        self.answered.get_or_insert(now);
+        self.first_ack_at.get_or_insert(now);
         let shortest = self.shortest.acknowledge(now, sent, app_limited, rtt.min());
         self.ceiling.acknowledge(now, bytes, shortest, rtt.get());
         // A window that is not used must not grow.
@@ -77,7 +77,7 @@ impl Controller for Corrected {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        if self.answered.is_none_or(|answered| sent < answered) {
+        if self.first_ack_at.is_none_or(|first_ack_at| sent < first_ack_at) {
             return;
         }
         let ongoing = self.recovery.filter(|recovery| sent <= recovery.started_at);
@@ -108,7 +108,7 @@ impl Controller for Corrected {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Corrected { cubic: self.cubic.clone_box(), ..*self })
+        Box::new(CorrectedCubic { cubic: self.cubic.clone_box(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {

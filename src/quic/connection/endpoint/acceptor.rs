@@ -39,7 +39,7 @@ impl Acceptor {
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .ok()?
-            .with_client_cert_verifier(Arc::new(Witness { verifier: self.verifier, expired }))
+            .with_client_cert_verifier(Arc::new(ExpiryVerifier { verifier: self.verifier, expired }))
             .with_cert_resolver(Arc::clone(&self.tls.cert_resolver));
         tls.alpn_protocols.clone_from(&self.tls.alpn_protocols);
         tls.session_storage = Arc::clone(&self.tls.session_storage);
@@ -51,23 +51,23 @@ impl Acceptor {
 
 /// Passes every verdict of a verifier on unchanged.
 #[derive(Debug)]
-struct Witness {
+struct ExpiryVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
     expired: ExpiredPeer,
 }
 
-impl ClientCertVerifier for Witness {
+impl ClientCertVerifier for ExpiryVerifier {
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verify = |time| self.verifier.verify_client_cert(own, others, time);
+        let verify = |time| self.verifier.verify_client_cert(end_entity, intermediates, time);
         verify(now).inspect_err(|_| {
-            if let Some(last) = expiry(own).filter(|last| *last < now.as_secs())
-                && verify(UnixTime::since_unix_epoch(Duration::from_secs(last))).is_ok()
-                && let Ok((_, sender)) = holder_of(own)
+            if let Some(not_after) = expiry(end_entity).filter(|not_after| *not_after < now.as_secs())
+                && verify(UnixTime::since_unix_epoch(Duration::from_secs(not_after))).is_ok()
+                && let Ok((_, sender)) = holder_of(end_entity)
             {
                 self.expired.get_or_init(|| sender);
             }
@@ -112,16 +112,16 @@ mod tests {
     #[test]
     fn holder_of_an_expired_certificate_is_noted_only_if_a_trusted_ca_issued_it() {
         let expires = Duration::from_secs(1 << 33);
-        let [own, foreign] = ["demo"; 2].map(|name| {
+        let [end_entity, foreign] = ["demo"; 2].map(|name| {
             let authority = Authority::generate(name).unwrap();
             let holder = "shop.client".parse().unwrap();
             authority.issue_named(holder, name.parse().unwrap(), std::time::UNIX_EPOCH + expires).unwrap()
         });
-        for (peer, noted) in [(&own, Some(own.sender())), (&foreign, None)] {
-            let roots = super::super::roots(&own).unwrap();
+        for (peer, noted) in [(&end_entity, Some(end_entity.sender())), (&foreign, None)] {
+            let roots = super::super::roots(&end_entity).unwrap();
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build().unwrap();
-            let witness = Witness { verifier, expired: Arc::default() };
+            let witness = ExpiryVerifier { verifier, expired: Arc::default() };
             witness
                 .verify_client_cert(&peer.chain[0], &[], UnixTime::since_unix_epoch(2 * expires))
                 .unwrap_err();

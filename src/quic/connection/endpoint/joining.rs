@@ -17,8 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, EndpointRole, Environment, TlsSettings, TlsSource, check_chain, endpoint_config, in_tls,
-    secrets, transport_config, with_tokens,
+    Endpoint, EndpointRole, Environment, TlsSettings, TlsSource, check_chain, endpoint_config, secrets,
+    server_config_with_tokens, tls_error, transport_config,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -30,29 +30,29 @@ use crate::quic::tls::token::{JoinToken, authority_hash};
 
 const PROTOCOL: &[u8] = b"rivven-join/1";
 /// The protocol of the inspection before a join. Members of earlier releases select the other one.
-const INSPECTION: &[u8] = b"rivven-inspection/1";
+const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
 /// The protocol in which a proof for the leader follows the join request.
-const WITH_PROOF: &[u8] = b"rivven-join/2";
+const PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
 /// Prefix of the first connection ID of a joining node.
-const MARK: &[u8; 8] = b"newcomer";
+const JOIN_MARKER: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
 pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
 
-pub(in crate::quic) fn is_newcomer(incoming: &Incoming) -> bool {
-    incoming.orig_dst_cid().starts_with(MARK)
+pub(in crate::quic) fn is_joiner(incoming: &Incoming) -> bool {
+    incoming.orig_dst_cid().starts_with(JOIN_MARKER)
 }
 
 /// Checks whether both sides have agreed on an inspection.
 pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
-    uses(connection, INSPECTION)
+    has_protocol(connection, INSPECTION_PROTOCOL)
 }
 
 /// Checks whether both sides have agreed that the join request has a proof for the leader.
 pub(in crate::quic) fn has_proof(connection: &quinn::Connection) -> bool {
-    uses(connection, WITH_PROOF)
+    has_protocol(connection, PROTOCOL_WITH_PROOF)
 }
 
-fn uses(connection: &quinn::Connection, protocol: &[u8]) -> bool {
+fn has_protocol(connection: &quinn::Connection, protocol: &[u8]) -> bool {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     data.is_some_and(|data| data.protocol.as_deref() == Some(protocol))
 }
@@ -90,7 +90,7 @@ impl Endpoint {
     }
 
     /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
-    pub(in crate::quic) fn config_for_newcomer(&self) -> Option<Arc<quinn::ServerConfig>> {
+    pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
         let TlsSource { settings, credentials } = self.source();
         let TlsSettings { crypto, wall, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
@@ -98,9 +98,9 @@ impl Endpoint {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
-        tls.alpn_protocols = [INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into();
+        tls.alpn_protocols = [INSPECTION_PROTOCOL, PROTOCOL_WITH_PROOF, PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
-        let mut config = with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
+        let mut config = server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
         let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
         transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
@@ -115,11 +115,11 @@ pub(in crate::quic) struct JoinEndpoint {
     environment: Environment,
     token: JoinToken,
     /// Whether it offers an inspection.
-    pub(in crate::quic) inspects: bool,
+    pub(in crate::quic) offers_inspection: bool,
 }
 
 /// Reason why a joining node could not connect.
-pub(in crate::quic) enum NotConnected {
+pub(in crate::quic) enum ConnectError {
     /// The peer is not a node under the authority of the token.
     Untrusted(rustls::Error),
     Failed(String),
@@ -134,7 +134,7 @@ impl JoinEndpoint {
             quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
             environment,
             token,
-            inspects: false,
+            offers_inspection: false,
         })
     }
 
@@ -143,34 +143,44 @@ impl JoinEndpoint {
         &self,
         address: SocketAddr,
         attempt: u64,
-    ) -> Result<quinn::Connection, NotConnected> {
-        let failed = |error: &dyn core::fmt::Display| NotConnected::Failed(error.to_string());
+    ) -> Result<quinn::Connection, ConnectError> {
+        let failed = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
         let algorithms = self.environment.crypto.signature_verification_algorithms;
-        let verifier =
-            Arc::new(ByHash { authority: self.token.authority, algorithms, rejection: OnceLock::new() });
+        let verifier = Arc::new(PinnedCaVerifier {
+            authority: self.token.authority,
+            algorithms,
+            rejection: OnceLock::new(),
+        });
         let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| failed(&error))?;
         let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
         let connected = connecting.map_err(|error| failed(&error))?.await;
         connected.map_err(|error| match verifier.rejection.get() {
-            Some(rejection) => NotConnected::Untrusted(rejection.clone()),
+            Some(rejection) => ConnectError::Untrusted(rejection.clone()),
             None => failed(&error),
         })
     }
 
-    fn config(&self, verifier: Arc<ByHash>, attempt: u64) -> Result<quinn::ClientConfig, CredentialsError> {
+    fn config(
+        &self,
+        verifier: Arc<PinnedCaVerifier>,
+        attempt: u64,
+    ) -> Result<quinn::ClientConfig, CredentialsError> {
         let Environment { crypto, wall, entropy, .. } = self.environment.clone();
         let tls = rustls::ClientConfig::builder_with_details(crypto, wall)
             .with_protocol_versions(&[&rustls::version::TLS13]);
-        let mut tls =
-            tls.map_err(in_tls)?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        tls.alpn_protocols = vec![WITH_PROOF.to_vec(), PROTOCOL.to_vec()];
-        if self.inspects {
-            tls.alpn_protocols.insert(0, INSPECTION.to_vec());
+        let mut tls = tls
+            .map_err(tls_error)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_no_client_auth();
+        tls.alpn_protocols = vec![PROTOCOL_WITH_PROOF.to_vec(), PROTOCOL.to_vec()];
+        if self.offers_inspection {
+            tls.alpn_protocols.insert(0, INSPECTION_PROTOCOL.to_vec());
         }
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let id = ConnectionId::new(
-            [*MARK, entropy.stream("newcomer", attempt).draw().to_le_bytes()].as_flattened(),
+            [*JOIN_MARKER, entropy.stream("newcomer", attempt).draw().to_le_bytes()].as_flattened(),
         );
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config
@@ -182,28 +192,34 @@ impl JoinEndpoint {
 
 /// Verifies a node as usual, with the authority among its certificates that has this hash.
 #[derive(Debug)]
-struct ByHash {
+struct PinnedCaVerifier {
     authority: AuthorityHash,
     algorithms: WebPkiSupportedAlgorithms,
     rejection: OnceLock<rustls::Error>,
 }
 
-impl ServerCertVerifier for ByHash {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = || {
-            let named = others.iter().find(|other| authority_hash(other) == Some(self.authority));
+            let pinned = intermediates.iter().find(|other| authority_hash(other) == Some(self.authority));
             let mut roots = RootCertStore::empty();
-            let own = ParsedCertificate::try_from(own)?;
-            roots.add(named.ok_or(CertificateError::UnknownIssuer)?.clone())?;
-            verify_server_cert_signed_by_trust_anchor(&own, &roots, others, now, self.algorithms.all)?;
-            verify_server_name(&own, name)
+            let end_entity = ParsedCertificate::try_from(end_entity)?;
+            roots.add(pinned.ok_or(CertificateError::UnknownIssuer)?.clone())?;
+            verify_server_cert_signed_by_trust_anchor(
+                &end_entity,
+                &roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
+            verify_server_name(&end_entity, name)
         };
         verify()
             .map(|()| ServerCertVerified::assertion())

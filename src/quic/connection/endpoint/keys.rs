@@ -34,7 +34,7 @@ pub(super) fn secrets(entropy: Seed) -> Secrets {
 }
 
 /// Returns a server configuration whose tokens take their key and their timestamps from the endpoint's environment.
-pub(super) fn with_tokens(
+pub(super) fn server_config_with_tokens(
     crypto: QuicServerConfig,
     entropy: Seed,
     wall: Arc<dyn TimeProvider>,

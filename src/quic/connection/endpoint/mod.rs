@@ -30,9 +30,9 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
 use self::acceptor::Acceptor;
-use self::keys::{ResetKey, secrets, with_tokens};
-use super::congestion::Congestion;
-use super::names::{Names, Resolver, SystemResolver};
+use self::keys::{ResetKey, secrets, server_config_with_tokens};
+use super::congestion::CongestionFactory;
+use super::names::{NameCache, Resolver, SystemResolver};
 use super::timeouts::{KEEP_ALIVE, Timeouts};
 use super::trust::{Trust, verify};
 use super::udp::Udp;
@@ -66,9 +66,9 @@ impl EndpointRole {
 }
 
 /// Idle time after which a gossip connection is closed.
-const GOSSIP_IDLE: Duration = Duration::from_secs(30);
+const GOSSIP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of received bytes in datagrams that wait to be read.
-const DATAGRAM_BYTES: usize = 256 * 1024;
+const DATAGRAM_RECEIVE_BYTES: usize = 256 * 1024;
 /// Maximum number of bytes in datagrams that wait to be sent. A probe that waits behind many others is useless.
 const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
 /// Maximum number of open streams per member, and of bytes in flight on each of them.
@@ -201,7 +201,7 @@ struct TlsSettings {
     crypto: Arc<CryptoProvider>,
     wall: Arc<dyn TimeProvider>,
     entropy: Seed,
-    purpose: EndpointRole,
+    role: EndpointRole,
     timeouts: Timeouts,
     /// Number of times that the credentials were replaced.
     renewals: u64,
@@ -222,7 +222,7 @@ struct TlsSource {
 pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client: Arc<Mutex<quinn::ClientConfig>>,
-    names: Arc<Names>,
+    names: Arc<NameCache>,
     source: Arc<Mutex<TlsSource>>,
     pub(in crate::quic) trust: Arc<Trust>,
     /// `None` for a client.
@@ -241,7 +241,7 @@ impl core::ops::Deref for Endpoint {
 
 impl Endpoint {
     /// Returns the names that were looked up for this endpoint.
-    pub(in crate::quic) fn names(&self) -> &Arc<Names> {
+    pub(in crate::quic) fn names(&self) -> &Arc<NameCache> {
         &self.names
     }
 
@@ -290,7 +290,7 @@ impl ReloadableEndpoint {
 
     /// Shows in the metrics how long a node can use its certificate.
     pub(in crate::quic) fn export_expiry(&self) {
-        if matches!(self.tls_settings.purpose, EndpointRole::Node)
+        if matches!(self.tls_settings.role, EndpointRole::Node)
             && let Some(expires) = self.expires
         {
             // Exact until the year 2106.
@@ -331,28 +331,28 @@ impl ReloadableEndpoint {
 pub(in crate::quic) fn open(
     environment: &Environment,
     credentials: &Credentials,
-    purpose: &EndpointRole,
+    role: &EndpointRole,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
-    open_with(environment, credentials, purpose, Timeouts::DEFAULT)
+    open_with(environment, credentials, role, Timeouts::DEFAULT)
 }
 
 /// Works as [`open`], with other timeouts.
 pub(in crate::quic) fn open_with(
     environment: &Environment,
     credentials: &Credentials,
-    purpose: &EndpointRole,
+    role: &EndpointRole,
     timeouts: Timeouts,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
     let tls_settings = TlsSettings {
         crypto: Arc::clone(&environment.crypto),
         wall: Arc::clone(&environment.wall),
         entropy: environment.entropy,
-        purpose: purpose.clone(),
+        role: role.clone(),
         timeouts,
         renewals: 0,
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
-    if !matches!(purpose, EndpointRole::Gossip(_)) {
+    if !matches!(role, EndpointRole::Gossip(_)) {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
     let acceptor = acceptor(&tls_settings, credentials)?;
@@ -361,7 +361,7 @@ pub(in crate::quic) fn open_with(
     let runtime = Arc::clone(&environment.runtime);
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
     let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
-    let names = Arc::new(Names::new(Arc::clone(&environment.resolver)));
+    let names = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
     let source =
         Arc::new(Mutex::new(TlsSource { settings: tls_settings.clone(), credentials: credentials.clone() }));
     let trust =
@@ -403,21 +403,24 @@ fn check_chain(
 ) -> Result<(), CredentialsError> {
     let roots = roots(credentials)?;
     let chain = credentials.chain.clone();
-    CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(in_tls)?;
-    let in_verifier = |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
+    CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(tls_error)?;
+    let verifier_error =
+        |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
     let now =
         wall.current_time().ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
-    let own = &credentials.chain[0];
+    let end_entity = &credentials.chain[0];
     let authorities = &credentials.chain[1..];
     verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
-        let dials = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(crypto));
-        let dials = dials.build().map_err(in_verifier)?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(crypto));
+        let server_verifier = server_verifier.build().map_err(verifier_error)?;
         for name in identity.names() {
             let name =
                 ServerName::try_from(name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
-            dials.verify_server_cert(own, authorities, &name, &[], now).map_err(in_tls)?;
+            server_verifier
+                .verify_server_cert(end_entity, authorities, &name, &[], now)
+                .map_err(tls_error)?;
         }
     }
     Ok(())
@@ -458,8 +461,8 @@ fn acceptor(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<Option<Acceptor>, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, purpose, timeouts, .. } = tls_settings;
-    if matches!(purpose, EndpointRole::Client) {
+    let TlsSettings { crypto, wall, entropy, role, timeouts, .. } = tls_settings;
+    if matches!(role, EndpointRole::Client) {
         return Ok(None);
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(crypto))
@@ -467,24 +470,24 @@ fn acceptor(
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(in_tls)?
+        .map_err(tls_error)?
         .with_client_cert_verifier(Arc::clone(&verifier))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(in_tls)?;
-    tls.alpn_protocols = vec![purpose.protocol().to_vec()];
+        .map_err(tls_error)?;
+    tls.alpn_protocols = vec![role.protocol().to_vec()];
     tls.send_tls13_tickets = 0;
-    if let EndpointRole::Gossip(resumed) = purpose {
-        let kept = ServerSessionMemoryCache::new(SESSIONS_MAX);
+    if let EndpointRole::Gossip(resumed) = role {
+        let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
         let resumed = Arc::clone(resumed);
-        tls.session_storage = Arc::new(Sessions { kept, resumed });
+        tls.session_storage = Arc::new(CountingSessionStore { cache, resumed });
         tls.send_tls13_tickets = TICKETS;
     }
     let tls = Arc::new(tls);
     let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut config = with_tokens(crypto, *entropy, Arc::clone(wall));
-    let mut transport = transport_config(purpose, *timeouts);
-    if matches!(purpose, EndpointRole::Node) {
+    let mut config = server_config_with_tokens(crypto, *entropy, Arc::clone(wall));
+    let mut transport = transport_config(role, *timeouts);
+    if matches!(role, EndpointRole::Node) {
         transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
     }
     config.transport_config(Arc::new(transport)).migration(false);
@@ -495,36 +498,36 @@ fn client_config(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, purpose, timeouts, renewals } = tls_settings;
+    let TlsSettings { crypto, wall, entropy, role, timeouts, renewals } = tls_settings;
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(in_tls)?
+        .map_err(tls_error)?
         .with_root_certificates(roots(credentials)?)
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(in_tls)?;
-    tls.alpn_protocols = vec![purpose.protocol().to_vec()];
-    tls.resumption = match purpose {
+        .map_err(tls_error)?;
+    tls.alpn_protocols = vec![role.protocol().to_vec()];
+    tls.resumption = match role {
         EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
         EndpointRole::Gossip(_) => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
     };
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(transport_config(purpose, *timeouts)));
+    config.transport_config(Arc::new(transport_config(role, *timeouts)));
     let ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewals)));
     config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
     Ok(config)
 }
 
-fn transport_config(purpose: &EndpointRole, timeouts: Timeouts) -> quinn::TransportConfig {
+fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(ACK_THRESHOLD);
     let idle = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
-    let mut path_search = quinn::MtuDiscoveryConfig::default();
-    path_search.upper_bound(DATAGRAM_BYTES_MAX);
+    let mut mtu_discovery = quinn::MtuDiscoveryConfig::default();
+    mtu_discovery.upper_bound(DATAGRAM_BYTES_MAX);
     config
-        .congestion_controller_factory(Arc::new(Congestion))
-        .mtu_discovery_config(Some(path_search))
+        .congestion_controller_factory(Arc::new(CongestionFactory))
+        .mtu_discovery_config(Some(mtu_discovery))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .ack_frequency_config(Some(acknowledgements))
@@ -535,12 +538,14 @@ fn transport_config(purpose: &EndpointRole, timeouts: Timeouts) -> quinn::Transp
         .max_concurrent_uni_streams(VarInt::from_u32(LANES))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .datagram_receive_buffer_size(None);
-    if matches!(purpose, EndpointRole::Gossip(_)) {
+    if matches!(role, EndpointRole::Gossip(_)) {
         config
-            .max_idle_timeout(Some(quinn::IdleTimeout::try_from(GOSSIP_IDLE).expect("half a minute fits")))
+            .max_idle_timeout(Some(
+                quinn::IdleTimeout::try_from(GOSSIP_IDLE_TIMEOUT).expect("half a minute fits"),
+            ))
             .keep_alive_interval(None)
             .mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default()))
-            .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
+            .datagram_receive_buffer_size(Some(DATAGRAM_RECEIVE_BYTES))
             .datagram_send_buffer_size(DATAGRAM_SEND_BYTES)
             .max_concurrent_bidi_streams(VarInt::from_u32(GOSSIP_STREAMS))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
@@ -552,23 +557,23 @@ fn transport_config(purpose: &EndpointRole, timeouts: Timeouts) -> quinn::Transp
 
 /// TLS sessions that other members can resume, and the number of resumed ones.
 #[derive(Debug)]
-struct Sessions {
-    kept: Arc<ServerSessionMemoryCache>,
+struct CountingSessionStore {
+    cache: Arc<ServerSessionMemoryCache>,
     resumed: Arc<AtomicU64>,
 }
 
-impl StoresServerSessions for Sessions {
+impl StoresServerSessions for CountingSessionStore {
     fn put(&self, key: Vec<u8>, value: Vec<u8>) -> bool {
-        self.kept.put(key, value)
+        self.cache.put(key, value)
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.kept.get(key)
+        self.cache.get(key)
     }
 
     /// TLS 1.3 removes a session when it is resumed, so no ticket works twice.
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let session = self.kept.take(key);
+        let session = self.cache.take(key);
         if session.is_some() {
             self.resumed.fetch_add(1, Ordering::Relaxed);
         }
@@ -576,19 +581,19 @@ impl StoresServerSessions for Sessions {
     }
 
     fn can_cache(&self) -> bool {
-        self.kept.can_cache()
+        self.cache.can_cache()
     }
 }
 
 fn roots(credentials: &Credentials) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
     for authority in &credentials.authorities {
-        roots.add(authority.clone()).map_err(in_tls)?;
+        roots.add(authority.clone()).map_err(tls_error)?;
     }
     Ok(Arc::new(roots))
 }
 
-fn in_tls(error: rustls::Error) -> CredentialsError {
+fn tls_error(error: rustls::Error) -> CredentialsError {
     CredentialsError::Tls(error.to_string())
 }
 
