@@ -4,7 +4,6 @@
 
 use crate::application::access::{Denial, Sender};
 use crate::base::features::RAISED_BY_CLIENTS;
-use crate::base::id::NodeId;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::cluster_state::session::Proposal;
 use crate::node::context::Context;
