@@ -31,13 +31,13 @@ impl Stored {
     ///
     /// The error of the file system, with the path.
     pub fn prepare_directory(path: impl AsRef<Path>) -> io::Result<()> {
-        let directory = InFolder(SystemFolder::of_others(path.as_ref()));
+        let directory = FolderDirectory(SystemFolder::of_others(path.as_ref()));
         if directory.free_bytes() < directory.length(BALLAST)? {
             directory.remove(BALLAST)?;
         }
         #[cfg(target_os = "linux")]
-        for name in directory.on("", Folder::list)? {
-            directory.on(&name, |folder| folder.evict(&name))?;
+        for name in directory.with_path_in_error("", Folder::list)? {
+            directory.with_path_in_error(&name, |folder| folder.evict(&name))?;
         }
         Ok(())
     }
@@ -55,34 +55,38 @@ impl Stored {
     /// Sets the [directory](Stored::directory) on any file system, such as that of the simulator.
     #[must_use]
     pub fn folder(self, folder: impl Folder) -> Stored {
-        self.handle().set_directory(Box::new(InFolder(folder)), true);
+        self.handle().set_directory(Box::new(FolderDirectory(folder)), true);
         self
     }
 
     /// Uses the data directory of the node, unless the application has named another one.
     #[cfg(feature = "quic-base")]
     pub(crate) fn default_to(&self, data_dir: &Path) {
-        self.handle().set_directory(Box::new(InFolder(SystemFolder::of_others(data_dir))), false);
+        self.handle().set_directory(Box::new(FolderDirectory(SystemFolder::of_others(data_dir))), false);
     }
 }
 
-struct InFolder<F>(F);
+struct FolderDirectory<F>(F);
 
-impl<F: Folder> InFolder<F> {
+impl<F: Folder> FolderDirectory<F> {
     /// Adds the path to the error of an operation on a file.
-    fn on<T>(&self, name: &str, operation: impl FnOnce(&F) -> io::Result<T>) -> io::Result<T> {
+    fn with_path_in_error<T>(
+        &self,
+        name: &str,
+        operation: impl FnOnce(&F) -> io::Result<T>,
+    ) -> io::Result<T> {
         operation(&self.0)
             .map_err(|error| io::Error::new(error.kind(), format!("{}/{name}: {error}", self.0.place())))
     }
 }
 
-impl<F: Folder> Directory for InFolder<F> {
+impl<F: Folder> Directory for FolderDirectory<F> {
     fn free_bytes(&self) -> Option<u64> {
         self.0.free_bytes()
     }
 
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
-        self.on(name, |folder| {
+        self.with_path_in_error(name, |folder| {
             // Unlike opening the file, this fails if the directory is missing.
             let exists = folder.list()?.iter().any(|found| found == name);
             exists.then(|| folder.open(name)?.length()).transpose()
@@ -90,31 +94,31 @@ impl<F: Folder> Directory for InFolder<F> {
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
-        self.on(name, |folder| folder.create(name).map(drop))
+        self.with_path_in_error(name, |folder| folder.create(name).map(drop))
     }
 
     fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut buffer = vec![0; length];
-        self.on(name, |folder| folder.open(name)?.read(offset, &mut buffer))?;
+        self.with_path_in_error(name, |folder| folder.open(name)?.read(offset, &mut buffer))?;
         Ok(buffer)
     }
 
     fn write(&self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.on(name, |folder| folder.open(name)?.write(offset, bytes))
+        self.with_path_in_error(name, |folder| folder.open(name)?.write(offset, bytes))
     }
 
     fn sync(&self, name: &str) -> io::Result<()> {
-        self.on(name, |folder| folder.open(name)?.sync())
+        self.with_path_in_error(name, |folder| folder.open(name)?.sync())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.on(from, |folder| folder.rename(from, to).and_then(|()| folder.sync()))
+        self.with_path_in_error(from, |folder| folder.rename(from, to).and_then(|()| folder.sync()))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if self.length(name)?.is_none() {
             return Ok(());
         }
-        self.on(name, |folder| folder.remove(name).and_then(|()| folder.sync()))
+        self.with_path_in_error(name, |folder| folder.remove(name).and_then(|()| folder.sync()))
     }
 }

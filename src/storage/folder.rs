@@ -157,7 +157,7 @@ impl SystemFolder {
             fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK))
         });
         let lock = opened.map_err(|error| cannot_open(path, &error))?;
-        is_free(path, lock.try_lock())?;
+        check_lock(path, lock.try_lock())?;
         // The process ID is only for the error messages of other processes. The lock works without it, as on a full
         // disk.
         let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
@@ -176,7 +176,7 @@ impl SystemFolder {
         fs::read_dir(path).map_err(|error| cannot_open(path, &error))?;
         let lock = match fs::File::open(path.join(LOCK)) {
             Ok(lock) => {
-                is_free(path, lock.try_lock_shared())?;
+                check_lock(path, lock.try_lock_shared())?;
                 Some(Arc::new(Lock(lock)))
             }
             // The directory is a copy without the lock file.
@@ -232,23 +232,24 @@ impl SystemFolder {
 
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-    pub(super) fn locking(self, name: &str) -> io::Result<Option<SystemFolder>> {
+    pub(super) fn lock_file(self, name: &str) -> io::Result<Option<SystemFolder>> {
         let path = self.path.join(name);
         let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
         // A file system without locks, such as a mounted bucket, can still store the file.
         let is_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
         // Its last holder may have renamed or removed it in the meantime.
         let inode = file.metadata()?.ino();
-        let is_there = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
-        Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
+        let is_same_file = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
+        Ok((is_free && is_same_file).then(|| SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
     /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
         /// Descriptors that a node needs beyond those of its start.
-        const SPARE: usize = 8;
-        let spares: io::Result<Vec<fs::File>> = (0..SPARE).map(|_| fs::File::open(&self.path)).collect();
+        const SPARE_DESCRIPTORS: usize = 8;
+        let spares: io::Result<Vec<fs::File>> =
+            (0..SPARE_DESCRIPTORS).map(|_| fs::File::open(&self.path)).collect();
         spares.map_err(|error| cannot_open(&self.path, &error))?;
         self.is_in_service.store(true, Ordering::Relaxed);
         Ok(())
@@ -285,7 +286,7 @@ fn cannot_open(path: &Path, error: &io::Error) -> StorageError {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
-fn is_free(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
+fn check_lock(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
     match locked {
         Ok(()) => Ok(()),
         Err(fs::TryLockError::WouldBlock) => {
@@ -346,9 +347,9 @@ impl Folder for SystemFolder {
     fn sync_name(&self) -> io::Result<()> {
         let path = self.path.canonicalize()?;
         let device = path.metadata()?.dev();
-        for above in path.ancestors().skip(1) {
+        for ancestor in path.ancestors().skip(1) {
             // At the boundary of another file system, there are no more directories that were created with this one.
-            let synced = fs::File::open(above).and_then(|folder| {
+            let synced = fs::File::open(ancestor).and_then(|folder| {
                 let is_same = folder.metadata()?.dev() == device;
                 if is_same { folder.sync_all().map(|()| true) } else { Ok(false) }
             });

@@ -31,9 +31,9 @@ use crate::formation::FormationState;
 use crate::node::Durable;
 
 /// Marker file that exists while the files are being renamed. It may contain their number.
-const BEGUN: &str = "quarantine.begun";
+const IN_PROGRESS_MARKER: &str = "quarantine.begun";
 /// Marker file that exists after all files were renamed.
-const DONE: &str = "quarantined";
+const DONE_MARKER: &str = "quarantined";
 
 /// Opens and recovers the segment log in `folder`, and quarantines it if it is damaged.
 ///
@@ -51,7 +51,7 @@ pub fn open_or_quarantine<F: Folder>(
 ) -> Result<(SegmentStorage<F>, Durable), StorageError> {
     check_restored(folder)?;
     let names = || folder.list().map_err(|error| failed(folder, &error));
-    if names()?.iter().any(|name| name == BEGUN) {
+    if names()?.iter().any(|name| name == IN_PROGRESS_MARKER) {
         quarantine_store(folder)?;
     }
     let mut storage = match open(folder.share()) {
@@ -65,7 +65,7 @@ pub fn open_or_quarantine<F: Folder>(
         opened => opened?,
     };
     let mut durable = storage.recover()?;
-    if durable.standing == FormationState::Fresh && names()?.iter().any(|name| name == DONE) {
+    if durable.standing == FormationState::Fresh && names()?.iter().any(|name| name == DONE_MARKER) {
         durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
     }
     Ok((storage, durable))
@@ -78,7 +78,7 @@ pub fn open_or_quarantine<F: Folder>(
 /// [`StorageError::Failed`] if the directory cannot be listed.
 pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    Ok(names.iter().any(|name| name == BEGUN))
+    Ok(names.iter().any(|name| name == IN_PROGRESS_MARKER))
 }
 
 /// Quarantines a store by renaming its files to `damaged.<n>.<name>`, or finishes an interrupted quarantine.
@@ -98,22 +98,22 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     let mut number = numbers.max().unwrap_or(0_u64);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
     let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
-    if begun_number(folder) != Some(number) || names.iter().any(would_overwrite) {
+    if interrupted_number(folder) != Some(number) || names.iter().any(would_overwrite) {
         number += 1;
-        begin(folder, number)?;
+        write_marker(folder, number)?;
     }
     for name in names.iter().filter(|name| is_of_store(name)) {
         folder.rename(name, &format!("damaged.{number}.{name}"))?;
     }
     folder.sync()?;
-    folder.rename(BEGUN, DONE)?;
+    folder.rename(IN_PROGRESS_MARKER, DONE_MARKER)?;
     folder.sync()
 }
 
 /// Makes the marker of the quarantine with this number durable.
-fn begin<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
-    let is_new = !folder.list()?.iter().any(|name| name == BEGUN);
-    let marked = folder.create(BEGUN).and_then(|mut file| {
+fn write_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
+    let is_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
+    let marked = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
         // On a full disk, an empty marker must do.
         let _ = file.write(0, &number.to_le_bytes());
         file.sync().and_then(|()| folder.sync())
@@ -121,7 +121,7 @@ fn begin<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
     if let Err(error) = marked {
         // The failure may be transient, and the store intact. A leftover marker must not quarantine it later.
         if is_new {
-            let _ = folder.remove(BEGUN);
+            let _ = folder.remove(IN_PROGRESS_MARKER);
         }
         return Err(error);
     }
@@ -129,9 +129,9 @@ fn begin<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
 }
 
 /// Returns the number of an interrupted quarantine, unless its marker is empty or torn.
-fn begun_number<F: Folder>(folder: &F) -> Option<u64> {
+fn interrupted_number<F: Folder>(folder: &F) -> Option<u64> {
     let mut bytes = [0; 8];
-    folder.open(BEGUN).ok()?.read(0, &mut bytes).ok()?;
+    folder.open(IN_PROGRESS_MARKER).ok()?.read(0, &mut bytes).ok()?;
     Some(u64::from_le_bytes(bytes)).filter(|number| *number > 0)
 }
 
@@ -168,12 +168,12 @@ mod tests {
     fn resumed_quarantine_overwrites_no_file() {
         let directory = tempfile::tempdir().unwrap();
         let folder = SystemFolder::of_others(directory.path());
-        begin(&folder, 1).unwrap();
+        write_marker(&folder, 1).unwrap();
         folder.create("damaged.1.log-1").unwrap();
         folder.create("log-1").unwrap();
         quarantine_store(&folder).unwrap();
         let mut names = folder.list().unwrap();
         names.sort();
-        assert_eq!(names, ["damaged.1.log-1", "damaged.2.log-1", DONE]);
+        assert_eq!(names, ["damaged.1.log-1", "damaged.2.log-1", DONE_MARKER]);
     }
 }

@@ -19,22 +19,22 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 /// Reports the progress of a slow startup in the log and in a file, which is removed on drop.
 pub struct StartReport {
     folder: SystemFolder,
-    last: Cell<Instant>,
+    last_report_at: Cell<Instant>,
 }
 
 impl StartReport {
     /// Starts reporting for the node in this data directory.
     #[must_use]
     pub fn begin(folder: &SystemFolder) -> StartReport {
-        StartReport { folder: folder.share(), last: Cell::new(Instant::now()) }
+        StartReport { folder: folder.share(), last_report_at: Cell::new(Instant::now()) }
     }
 
     /// Reports progress, at most once every two seconds and not in the first two.
     pub fn note(&self, Progress { read, segments }: Progress) {
-        if self.last.get().elapsed() < INTERVAL {
+        if self.last_report_at.get().elapsed() < INTERVAL {
             return;
         }
-        self.last.set(Instant::now());
+        self.last_report_at.set(Instant::now());
         let text = format!("the node is starting, and has read {read} of {segments} files of its log");
         tracing::warn!("{text}");
         // The start does not depend on it, for example on a full disk.
@@ -67,7 +67,7 @@ mod tests {
         let report = StartReport::begin(&SystemFolder::claim(folder.path()).unwrap());
         report.note(Progress { read: 1, segments: 9 });
         assert_eq!(StartReport::read(folder.path()), None);
-        report.last.set(Instant::now() - INTERVAL);
+        report.last_report_at.set(Instant::now() - INTERVAL);
         report.note(Progress { read: 2, segments: 9 });
         assert!(StartReport::read(folder.path()).unwrap().contains("2 of 9"));
         drop(report);

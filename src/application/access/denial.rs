@@ -13,6 +13,12 @@ const REVOKED: &str = " is revoked; ";
 const REMOVED: &str = " was removed from the cluster; ";
 /// Beginning of the text for a certificate that did not pass the transport.
 const REFUSED: &str = "the connection was refused: ";
+/// What follows a certificate that has expired, in all releases.
+const CERTIFICATE_EXPIRED: &str = "has expired";
+/// What follows the CAs if all of them have expired, in all releases.
+const AUTHORITIES_EXPIRED: &str = "have expired";
+/// The words of rustls for an expired certificate, which a refusal may quote.
+const RUSTLS_EXPIRED: &str = "certificate expired";
 
 /// The reason why a caller may not make a request. The caller and the audit log get this text.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -37,6 +43,18 @@ impl Denial {
     /// Creates the denial for a connection that has failed because of its certificates.
     pub(crate) fn refused(reason: &str) -> Denial {
         Denial(format!("{REFUSED}{reason}"))
+    }
+
+    /// Returns the reason for a [refusal](Self::refused) of an expired certificate. `whose` is `our` or `its`.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn expired_certificate_reason(whose: &str, tls_error: &str) -> String {
+        format!("{whose} certificate {CERTIFICATE_EXPIRED}, or is not valid yet ({tls_error})")
+    }
+
+    /// Returns the reason for a [refusal](Self::refused) by an endpoint whose CAs have all expired.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn expired_authorities_reason() -> String {
+        format!("all trusted CAs {AUTHORITIES_EXPIRED}")
     }
 }
 
@@ -63,7 +81,7 @@ impl DenialKind {
             DenialKind::Revoked
         } else if !own_words.starts_with(REFUSED) {
             DenialKind::Permission
-        } else if ["has expired", "have expired", "certificate expired"]
+        } else if [CERTIFICATE_EXPIRED, AUTHORITIES_EXPIRED, RUSTLS_EXPIRED]
             .iter()
             .any(|it| own_words.contains(it))
         {

@@ -90,9 +90,9 @@ pub enum OnGap {
 
 impl OnGap {
     /// Adds a gap to the list, or fails with it.
-    pub(crate) fn note(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
-        let is_continued = |last: &&mut Gap| (last.partition, last.end) == (gap.partition, gap.first);
-        match (self, gaps.last_mut().filter(|_| gap.end.is_some()).filter(is_continued)) {
+    pub(crate) fn record(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
+        let is_adjacent = |last: &&mut Gap| (last.partition, last.end) == (gap.partition, gap.first);
+        match (self, gaps.last_mut().filter(|_| gap.end.is_some()).filter(is_adjacent)) {
             (OnGap::Fail, _) => return Err(BackupError::Gap(gap)),
             (OnGap::Continue, Some(last)) => last.end = gap.end,
             (OnGap::Continue, None) => gaps.push(gap),

@@ -23,10 +23,10 @@ use crate::storage::segments::{SegmentStorage, has_unused_store, is_of_store};
 use crate::storage::{Owner, Storage, StorageError};
 
 /// Name of the marker file in a directory to which a backup is being restored.
-const BEGUN: &str = "restore.begun";
+const RESTORE_MARKER: &str = "restore.begun";
 /// Files that an empty directory may contain: the lock of a node that has not started, the marker of `init` and `join`, and a
 /// directory of new file systems.
-const NOTHING: [&str; 3] = ["lock", "enrolled", "lost+found"];
+const IGNORED_FILES: [&str; 3] = ["lock", "enrolled", "lost+found"];
 /// Size of the write buffer, in bytes.
 const BUFFER_BYTES: usize = 1024 * 1024;
 
@@ -47,7 +47,7 @@ pub(crate) fn place_of(path: &Path) -> Result<(SystemFolder, &str), BackupError>
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
-    let folder = SystemFolder::of_others(folder).locking(&unfinished(name))?;
+    let folder = SystemFolder::of_others(folder).lock_file(&temporary_name(name))?;
     Ok((folder.ok_or_else(|| BackupError::InProgress(path.display().to_string()))?, name))
 }
 
@@ -119,7 +119,7 @@ impl<F: Folder> BackupFile<F> {
         if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
         }
-        let out = FileWriter { file: folder.create(&unfinished(name))?, end: 0 };
+        let out = FileWriter { file: folder.create(&temporary_name(name))?, end: 0 };
         Ok(BackupFile { folder, name: name.to_owned(), out: BufWriter::with_capacity(BUFFER_BYTES, out) })
     }
 
@@ -131,7 +131,7 @@ impl<F: Folder> BackupFile<F> {
     pub fn finish(mut self) -> io::Result<()> {
         self.out.flush()?;
         self.out.get_mut().file.sync()?;
-        self.folder.rename(&unfinished(&self.name), &self.name)?;
+        self.folder.rename(&temporary_name(&self.name), &self.name)?;
         self.folder.sync()?;
         self.folder.sync_name()
     }
@@ -150,11 +150,11 @@ impl<F: Folder> Write for BackupFile<F> {
 impl<F: Folder> Drop for BackupFile<F> {
     fn drop(&mut self) {
         // A leftover has another name, and is never taken for a backup.
-        let _ = self.folder.remove(&unfinished(&self.name));
+        let _ = self.folder.remove(&temporary_name(&self.name));
     }
 }
 
-fn unfinished(name: &str) -> String {
+fn temporary_name(name: &str) -> String {
     format!("{name}.unfinished")
 }
 
@@ -186,9 +186,9 @@ impl<B: Bytes> Write for FileWriter<B> {
 /// [`BackupError::NotEmpty`]. Nothing was changed.
 pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    let is_void = names.iter().any(|name| name == BEGUN) || has_unused_store(folder);
-    let is_left = |name: &str| is_void && (name == BEGUN || is_of_store(name));
-    match names.into_iter().find(|name| !NOTHING.contains(&name.as_str()) && !is_left(name)) {
+    let is_store_disposable = names.iter().any(|name| name == RESTORE_MARKER) || has_unused_store(folder);
+    let is_leftover = |name: &str| is_store_disposable && (name == RESTORE_MARKER || is_of_store(name));
+    match names.into_iter().find(|name| !IGNORED_FILES.contains(&name.as_str()) && !is_leftover(name)) {
         None => Ok(()),
         Some(name) => Err(BackupError::NotEmpty { place: folder.place(), name }),
     }
@@ -201,7 +201,7 @@ pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
 /// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the directory cannot be read.
 pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
-    let is_unfinished = names.iter().any(|name| name == BEGUN);
+    let is_unfinished = names.iter().any(|name| name == RESTORE_MARKER);
     if is_unfinished { Err(StorageError::Unfinished { place: folder.place() }) } else { Ok(()) }
 }
 
@@ -224,11 +224,11 @@ impl<R: Read> Backup<R> {
         let restore = || {
             self.check_database()?;
             let contents = self.restore(&mut open(folder.share())?)?;
-            end(folder).map_err(|error| failed(folder, &error))?;
+            remove_marker(folder).map_err(|error| failed(folder, &error))?;
             Ok(contents)
         };
         // This frees the space of the partial data. If it fails, too, the first error says more.
-        restore().inspect_err(|_| drop(begin(folder)))
+        restore().inspect_err(|_| drop(mark_and_clear(folder)))
     }
 }
 
@@ -252,7 +252,7 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     let is_unused = has_unused_store(folder);
     let is_data = |name: &String| (is_of_store(name) && !is_unused) || name.starts_with("quarantine");
-    Ok(!names.iter().any(|name| name == BEGUN) && names.iter().any(is_data))
+    Ok(!names.iter().any(|name| name == RESTORE_MARKER) && names.iter().any(is_data))
 }
 
 /// Removes the data and the marker of an incomplete restore. Returns whether there was one.
@@ -260,7 +260,7 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
 pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     match check_restored(folder) {
         Err(StorageError::Unfinished { .. }) => {
-            clear(folder).and_then(|()| end(folder)).map_err(|error| failed(folder, &error))?;
+            clear(folder).and_then(|()| remove_marker(folder)).map_err(|error| failed(folder, &error))?;
             Ok(true)
         }
         checked => checked.map(|()| false),
@@ -269,11 +269,11 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
 
 /// Marks a directory as incompletely restored, and removes its store.
 pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    begin(folder).map_err(|error| failed(folder, &error))
+    mark_and_clear(folder).map_err(|error| failed(folder, &error))
 }
 
-fn begin<F: Folder>(folder: &F) -> io::Result<()> {
-    folder.create(BEGUN)?.sync()?;
+fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {
+    folder.create(RESTORE_MARKER)?.sync()?;
     folder.sync()?;
     clear(folder)
 }
@@ -283,9 +283,9 @@ fn clear<F: Folder>(folder: &F) -> io::Result<()> {
     folder.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| folder.remove(name))
 }
 
-fn end<F: Folder>(folder: &F) -> io::Result<()> {
+fn remove_marker<F: Folder>(folder: &F) -> io::Result<()> {
     // The files that were removed must not reappear after a crash, when the marker file is gone.
     folder.sync()?;
-    folder.remove(BEGUN)?;
+    folder.remove(RESTORE_MARKER)?;
     folder.sync()
 }

@@ -37,7 +37,7 @@ const PART_BYTES: usize = 1024 * 1024;
 /// Approximate memory for a change without its records, in bytes.
 const CHANGE_BYTES: usize = 128;
 /// Maximum size of a piece, in bytes. A larger value means that the file is damaged.
-const PIECE_BYTES_MAX: u64 = 1 << 36;
+const FRAME_BYTES_MAX: u64 = 1 << 36;
 
 /// The properties that the number of a format stands for.
 #[derive(Clone, Copy, Debug)]
@@ -117,9 +117,9 @@ impl<W: Write> Writer<W> {
         if self.part_bytes >= PART_BYTES { self.end_part() } else { Ok(()) }
     }
 
-    pub(crate) fn put(&mut self, piece: &BackupFrame) -> io::Result<()> {
+    pub(crate) fn put(&mut self, frame: &BackupFrame) -> io::Result<()> {
         self.end_part()?;
-        let bytes = codec::encode(piece);
+        let bytes = codec::encode(frame);
         self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
         let length = to_u64(bytes.len());
         self.out.write_all(&length.to_le_bytes())?;
@@ -158,9 +158,9 @@ pub(super) struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     pub(super) fn begin(mut input: R) -> Result<Reader<R>, BackupError> {
-        let mut begin = [0; MAGIC.len() + 4];
-        input.read_exact(&mut begin).map_err(|_| BackupError::NoBackup)?;
-        let (magic, format) = begin.split_at(MAGIC.len());
+        let mut prefix = [0; MAGIC.len() + 4];
+        input.read_exact(&mut prefix).map_err(|_| BackupError::NoBackup)?;
+        let (magic, format) = prefix.split_at(MAGIC.len());
         if magic != MAGIC {
             return Err(BackupError::NoBackup);
         }
@@ -173,12 +173,12 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the head. Also returns whether the backup is of a cluster.
-    pub(super) fn head(&mut self) -> Result<(Head, bool), BackupError> {
+    pub(super) fn read_head(&mut self) -> Result<(Head, bool), BackupError> {
         let mut state = Vec::new();
         let mut entries = Vec::new();
         let mut is_of_cluster = false;
         loop {
-            match self.piece()? {
+            match self.read_frame()? {
                 BackupFrame::Head(head) if !is_of_cluster => return Ok((*head, false)),
                 BackupFrame::Head(head) => {
                     let snapshot = Snapshot { state: state.into(), ..head.snapshot };
@@ -197,14 +197,14 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    pub(super) fn piece(&mut self) -> Result<BackupFrame, BackupError> {
-        let torn = |_| BackupError::Damaged("it is truncated".to_owned());
+    pub(super) fn read_frame(&mut self) -> Result<BackupFrame, BackupError> {
+        let truncated = |_| BackupError::Damaged("it is truncated".to_owned());
         let mut length = [0; 8];
         let mut expected = [0; 8];
-        self.input.read_exact(&mut length).map_err(torn)?;
-        self.input.read_exact(&mut expected).map_err(torn)?;
+        self.input.read_exact(&mut length).map_err(truncated)?;
+        self.input.read_exact(&mut expected).map_err(truncated)?;
         let length = u64::from_le_bytes(length);
-        if length > PIECE_BYTES_MAX {
+        if length > FRAME_BYTES_MAX {
             return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
         }
         let mut bytes = Vec::new();

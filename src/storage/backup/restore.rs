@@ -31,7 +31,7 @@ pub struct Backup<R> {
     wall: WallSeconds,
     database: Option<DatabaseHandle>,
     /// The rules of that database, unless its state machine has loaded the backup.
-    unchecked: Option<Rules>,
+    unchecked_rules: Option<Rules>,
     /// The snapshot that replaces the log, if the database imports a state in memory.
     imported: Option<Snapshot>,
     /// The ID of the independent cluster that it becomes.
@@ -74,7 +74,7 @@ impl<R: Read> Backup<R> {
     /// [`BackupError`] if the input is not a readable backup. Nothing was changed.
     pub fn read(input: R) -> Result<Backup<R>, BackupError> {
         let mut reader = Reader::begin(input)?;
-        let (head, is_of_cluster) = reader.head()?;
+        let (head, is_of_cluster) = reader.read_head()?;
         Ok(Backup {
             reader,
             owner: head.owner.clone(),
@@ -82,7 +82,7 @@ impl<R: Read> Backup<R> {
             is_of_cluster,
             wall: system_time(),
             database: None,
-            unchecked: None,
+            unchecked_rules: None,
             imported: None,
             new_id: None,
         })
@@ -110,7 +110,7 @@ impl<R: Read> Backup<R> {
     /// [`BackupError::Unloadable`] or [`BackupError::NeedsDatabase`] if it cannot. Nothing was changed.
     pub fn for_machine(mut self, machine: &mut impl StateMachine) -> Result<Backup<R>, BackupError> {
         self.database = machine.stored().map(|stored| stored.handle().clone());
-        self.unchecked = None;
+        self.unchecked_rules = None;
         self.check_database()?;
         let is_in_memory = !self.reader.format.has_database;
         self.imported = self.durable().load_into(machine, is_in_memory).map_err(unloadable)?;
@@ -122,7 +122,7 @@ impl<R: Read> Backup<R> {
     /// Prefer [`for_machine`](Self::for_machine), which can check more.
     #[must_use]
     pub fn with_database(self, stored: &Stored) -> Backup<R> {
-        Backup { database: Some(stored.handle().clone()), unchecked: Some(stored.rules()), ..self }
+        Backup { database: Some(stored.handle().clone()), unchecked_rules: Some(stored.rules()), ..self }
     }
 
     /// Makes the restore create an independent cluster, as for a drill.
@@ -153,7 +153,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if it is damaged or cannot be read.
     pub fn verify(mut self) -> Result<(), BackupError> {
-        while !matches!(self.reader.piece()?, BackupFrame::End(_)) {}
+        while !matches!(self.reader.read_frame()?, BackupFrame::End(_)) {}
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl<R: Read> Backup<R> {
         if has_database && self.database.is_none() {
             return Err(BackupError::NeedsDatabase);
         }
-        let Some(rules) = &self.unchecked else { return Ok(()) };
+        let Some(rules) = &self.unchecked_rules else { return Ok(()) };
         let cluster_state = self.durable().cluster_state()?;
         cluster_state.rules().map_or(Ok(()), |active| rules.check(active)).map_err(unloadable)?;
         // A wrapper can add the database in a later version.
@@ -224,7 +224,7 @@ impl<R: Read> Backup<R> {
     }
 
     /// Returns the standing of the restored node. With another disk token, the node's replicas would count as lost.
-    fn standing(&self) -> Result<FormationState, StartError> {
+    fn formation_state(&self) -> Result<FormationState, StartError> {
         let Some(cluster) = self.head.standing.cluster().filter(|_| self.owner != self.head.owner).cloned()
         else {
             return Ok(self.head.standing.clone());
@@ -262,7 +262,7 @@ impl<R: Read> Backup<R> {
         if let Some(snapshot) = &batch.snapshot {
             storage.save(snapshot)?;
         }
-        let standing = Some(self.standing()?);
+        let standing = Some(self.formation_state()?);
         storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
         Ok(Contents { owner: self.owner, last, partitions: logs.ends.len(), record_bytes: logs.record_bytes })
     }
@@ -277,8 +277,8 @@ impl<R: Read> Backup<R> {
         let mut logs = RestoredLogs::default();
         let mut copies = None;
         loop {
-            match (self.reader.piece()?, &metadata) {
-                (BackupFrame::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,
+            match (self.reader.read_frame()?, &metadata) {
+                (BackupFrame::Part(changes), _) => write(&logs.write_for_part(changes, metadata.as_ref())?)?,
                 (BackupFrame::Database(part), _) => import(&part)?,
                 (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
@@ -322,7 +322,7 @@ struct RestoredLogs {
 
 impl RestoredLogs {
     /// Returns the write for a part. With `metadata`, it leaves out partitions that were created after the state was taken.
-    fn continue_with(
+    fn write_for_part(
         &mut self,
         mut logs: Vec<Change>,
         metadata: Option<&Metadata>,
@@ -402,7 +402,8 @@ mod tests {
         writer.put(&BackupFrame::Head(Box::new(head))).unwrap();
         let check = |latest| {
             let unchecked = Some(Rules::new(KeyValue::NAME, 1..=latest));
-            Backup { unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }.check_database()
+            Backup { unchecked_rules: unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }
+                .check_database()
         };
         assert!(check(version).unwrap_err().to_string().contains(IN_MEMORY));
         check(version + 1).unwrap();

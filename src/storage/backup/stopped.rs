@@ -88,15 +88,15 @@ fn write_logs(
     on_gap: OnGap,
     writer: &mut Writer<impl Write>,
 ) -> Result<Vec<Gap>, BackupError> {
-    let mut begun = BTreeSet::new();
+    let mut started = BTreeSet::new();
     let mut gaps = Vec::new();
-    let mut written = Ok(());
+    let mut result = Ok(());
     let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
         if batch.records.is_empty() {
-            on_gap.note(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
+            on_gap.record(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // The first batch may be partly trimmed.
-        if begun.insert(partition) {
+        if started.insert(partition) {
             writer.change(Change { partition, what: What::Restart(batch.first) })?;
         }
         Ok(writer.change(Change { partition, what: What::Append(batch) })?)
@@ -104,13 +104,13 @@ fn write_logs(
     storage.read_all(logs, &mut |partition, batch| {
         // A store may also visit its tombstone logs.
         if logs.get(partition).is_some() {
-            written = write(partition, batch);
+            result = write(partition, batch);
         }
-        written.is_ok()
+        result.is_ok()
     })?;
-    written?;
+    result?;
     for (partition, log) in logs.iter() {
-        let restart = (!begun.contains(&partition)).then_some(What::Restart(log.start()));
+        let restart = (!started.contains(&partition)).then_some(What::Restart(log.start()));
         let extent = [What::Trim(log.start()), What::Committed(log.high_watermark())];
         restart.into_iter().chain(extent).try_for_each(|what| writer.change(Change { partition, what }))?;
     }

@@ -2,7 +2,7 @@
 
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinition, WriteTransaction};
 
-use super::{RedbStorage, damaged, seal_record};
+use super::{RedbStorage, damaged, encode_record};
 use crate::base::id::{Offset, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::partition::log::{Change, Entry, Logs, Read, What};
@@ -25,22 +25,22 @@ type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
 
 impl RedbStorage {
     pub(super) fn create_log_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
-        transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
-        transaction.open_table(BATCHES).map(drop).map_err(|error| self.failed(error))
+        transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        transaction.open_table(BATCHES).map(drop).map_err(|error| self.storage_error(error))
     }
 
     pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
-        let extents = transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
-        let batches = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+        let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let mut logs = Logs::default();
-        for record in extents.iter().map_err(|error| self.failed(error))? {
-            let (key, value) = record.map_err(|error| self.failed(error))?;
-            let (start, end, high_watermark) = self.open_extent(key.value(), value.value())?;
+        for record in extents.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+            let (start, end, high_watermark) = self.decode_extent(key.value(), value.value())?;
             logs.begin(partition(key.value()), start, end, high_watermark);
         }
-        for record in batches.iter().map_err(|error| self.failed(error))? {
-            let (key, value) = record.map_err(|error| self.failed(error))?;
-            let batch = self.open_batch(key.value(), value.value())?;
+        for record in batches.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+            let batch = self.decode_batch(key.value(), value.value())?;
             let (topic, number, _) = key.value();
             if let Some(log) = logs.get_mut(partition((topic, number))) {
                 log.place(Entry::of(&batch, ()));
@@ -61,8 +61,8 @@ impl RedbStorage {
         if changes.is_empty() {
             return Ok(());
         }
-        let mut extents = transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
-        let mut batches = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+        let mut extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let mut batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         for change in changes {
             self.change_log(&mut extents, &mut batches, change)?;
         }
@@ -76,8 +76,8 @@ impl RedbStorage {
         change: &Change,
     ) -> Result<(), StorageError> {
         let (topic, number) = key(change.partition);
-        let found = extents.get((topic, number)).map_err(|error| self.failed(error))?;
-        let found = found.map(|value| self.open_extent((topic, number), value.value())).transpose()?;
+        let found = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
+        let found = found.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
         let (mut start, mut end, mut high_watermark) = found.unwrap_or_default();
         match &change.what {
             What::Append(batch) => {
@@ -105,15 +105,15 @@ impl RedbStorage {
             What::Committed(to) => high_watermark = *to,
             What::Remove => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
-                extents.remove((topic, number)).map_err(|error| self.failed(error))?;
+                extents.remove((topic, number)).map_err(|error| self.storage_error(error))?;
                 return Ok(());
             }
         }
         if found.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
             return Ok(());
         }
-        let record = seal_record(&sealed(topic, number, 0), &(start, end, high_watermark));
-        extents.insert((topic, number), record.as_slice()).map_err(|error| self.failed(error))?;
+        let record = encode_record(&checksum_key(topic, number, 0), &(start, end, high_watermark));
+        extents.insert((topic, number), record.as_slice()).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
@@ -124,8 +124,10 @@ impl RedbStorage {
         batch: &Batch,
     ) -> Result<(), StorageError> {
         let first = batch.first.value();
-        let record = seal_record(&sealed(topic, number, first), batch);
-        batches.insert((topic, number, first), record.as_slice()).map_err(|error| self.failed(error))?;
+        let record = encode_record(&checksum_key(topic, number, first), batch);
+        batches
+            .insert((topic, number, first), record.as_slice())
+            .map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
@@ -137,7 +139,7 @@ impl RedbStorage {
         last: u64,
     ) -> Result<(), StorageError> {
         let range = (topic, number, first)..=(topic, number, last);
-        batches.retain_in(range, |_, _| false).map_err(|error| self.failed(error))
+        batches.retain_in(range, |_, _| false).map_err(|error| self.storage_error(error))
     }
 
     /// Returns the last batch that begins before `end`, if there is one.
@@ -148,10 +150,12 @@ impl RedbStorage {
         end: u64,
     ) -> Result<Option<Batch>, StorageError> {
         let range = (topic, number, 0)..(topic, number, end);
-        let last = batches.range(range).map_err(|error| self.failed(error))?.next_back();
-        let Some(last) = last.transpose().map_err(|error| self.failed(error))? else { return Ok(None) };
+        let last = batches.range(range).map_err(|error| self.storage_error(error))?.next_back();
+        let Some(last) = last.transpose().map_err(|error| self.storage_error(error))? else {
+            return Ok(None);
+        };
         let (key, value) = last;
-        self.open_batch(key.value(), value.value()).map(Some)
+        self.decode_batch(key.value(), value.value()).map(Some)
     }
 
     fn shorten_last(
@@ -174,8 +178,8 @@ impl RedbStorage {
         key: LogKey,
         start: Offset,
     ) -> Result<(), StorageError> {
-        let straddles = self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
-        let below = straddles.map_or(start, |batch| batch.first).value();
+        let straddling = self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
+        let below = straddling.map_or(start, |batch| batch.first).value();
         match below.checked_sub(1) {
             Some(last) => self.drop_batches(batches, key, 0, last),
             None => Ok(()),
@@ -183,26 +187,26 @@ impl RedbStorage {
     }
 
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        let transaction = self.database.begin_read().map_err(|error| self.failed(error))?;
-        let batches = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+        let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
+        let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let log = key(read.partition);
         let before = self.last_batch(&batches, log, read.from.value().saturating_add(1))?;
         let first = before.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
         let range = (log.0, log.1, first.value())..=(log.0, log.1, u64::MAX);
         let mut found: Vec<Batch> = Vec::new();
-        let mut left = read.bytes;
-        for record in batches.range(range).map_err(|error| self.failed(error))? {
-            let (key, value) = record.map_err(|error| self.failed(error))?;
-            let batch = match self.open_batch(key.value(), value.value()) {
+        let mut remaining_bytes = read.bytes;
+        for record in batches.range(range).map_err(|error| self.storage_error(error))? {
+            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+            let batch = match self.decode_batch(key.value(), value.value()) {
                 // The read that begins at a damaged batch fails, so that the node knows which one to repair.
                 Err(_) if !found.is_empty() => break,
                 opened => opened?,
             };
             let length = batch.records.len();
-            if !found.is_empty() && (length > left || batch.end() > read.until) {
+            if !found.is_empty() && (length > remaining_bytes || batch.end() > read.until) {
                 break;
             }
-            left = left.saturating_sub(length);
+            remaining_bytes = remaining_bytes.saturating_sub(length);
             found.push(batch);
         }
         Ok(found)
@@ -216,12 +220,12 @@ impl RedbStorage {
     ) -> Result<UpkeepResult, StorageError> {
         let (topic, number) = key(partition);
         let transaction = self.begin_write()?;
-        let mut table = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+        let mut table = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let mut repaired = 0;
         for batch in batches {
             let key = (topic, number, batch.first.value());
-            let is_damaged = match table.get(key).map_err(|error| self.failed(error))? {
-                Some(value) => self.open_batch(key, value.value()).is_err(),
+            let is_damaged = match table.get(key).map_err(|error| self.storage_error(error))? {
+                Some(value) => self.decode_batch(key, value.value()).is_err(),
                 None => return Ok(UpkeepResult::Declined),
             };
             if is_damaged {
@@ -236,7 +240,7 @@ impl RedbStorage {
             }
         }
         drop(table);
-        transaction.commit().map_err(|error| self.failed(error))?;
+        transaction.commit().map_err(|error| self.storage_error(error))?;
         Ok(UpkeepResult::Repaired(repaired))
     }
 
@@ -248,25 +252,25 @@ impl RedbStorage {
         (topic, number, first): BatchKey,
     ) -> Result<Offset, StorageError> {
         let range = (topic, number, first)..=(topic, number, u64::MAX);
-        let next = batches.range(range).map_err(|error| self.failed(error))?.nth(1);
-        if let Some((key, _)) = next.transpose().map_err(|error| self.failed(error))? {
+        let next = batches.range(range).map_err(|error| self.storage_error(error))?.nth(1);
+        if let Some((key, _)) = next.transpose().map_err(|error| self.storage_error(error))? {
             let (_, _, next_first) = key.value();
             return Ok(Offset::new(next_first));
         }
-        let extents = transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
-        let extent = extents.get((topic, number)).map_err(|error| self.failed(error))?;
+        let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
         let extent = extent.ok_or_else(|| damaged(&self.place, &name((topic, number)), "it is missing"))?;
-        let (_, end, _) = self.open_extent((topic, number), extent.value())?;
+        let (_, end, _) = self.decode_extent((topic, number), extent.value())?;
         Ok(end)
     }
 
-    fn open_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {
-        self.open_record(&name((topic, number)), &sealed(topic, number, 0), value)
+    fn decode_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {
+        self.decode_record(&name((topic, number)), &checksum_key(topic, number, 0), value)
     }
 
-    fn open_batch(&self, (topic, number, first): BatchKey, value: &[u8]) -> Result<Batch, StorageError> {
+    fn decode_batch(&self, (topic, number, first): BatchKey, value: &[u8]) -> Result<Batch, StorageError> {
         let name = format!("the batch at {first} of {}", name((topic, number)));
-        let batch: Batch = self.open_record(&name, &sealed(topic, number, first), value)?;
+        let batch: Batch = self.decode_record(&name, &checksum_key(topic, number, first), value)?;
         if batch.first != Offset::new(first) {
             return Err(damaged(&self.place, &name, &format!("it holds the batch at {}", batch.first)));
         }
@@ -287,7 +291,7 @@ fn name((topic, number): LogKey) -> String {
 }
 
 /// Returns the key of a record in the form that its checksum covers.
-fn sealed(topic: u64, number: u32, first: u64) -> Vec<u8> {
+fn checksum_key(topic: u64, number: u32, first: u64) -> Vec<u8> {
     [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first.to_le_bytes()].concat()
 }
 

@@ -13,7 +13,7 @@
 //! batch is one redb transaction, which is atomic, and durable when the commit returns.
 
 mod logs;
-mod settled;
+mod rewriting;
 
 use core::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,7 +29,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use self::settled::Settled;
+use self::rewriting::RewritingBackend;
 use super::folder::{Folder as _, SystemFolder, failed};
 use super::{Owner, Storage, StorageError};
 use crate::base::codec;
@@ -119,7 +119,7 @@ impl RedbStorage {
     pub fn open(path: &Path, owner: &Owner) -> Result<RedbStorage, StorageError> {
         let place = path.display().to_string();
         if !path.exists() {
-            Self::make(path, owner)?;
+            Self::create(path, owner)?;
         }
         // Make the name of the file durable, too: the process that created it may have ended before that.
         let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new("")));
@@ -140,23 +140,23 @@ impl RedbStorage {
     /// Creates a store under another name and renames it to `path`.
     ///
     /// If the process crashed while redb creates its file, redb could never open that file again.
-    fn make(path: &Path, owner: &Owner) -> Result<(), StorageError> {
-        let beside = path.with_extension("new");
-        let place = beside.display().to_string();
-        let create = || Self::open_file(place.clone(), owner, &beside);
+    fn create(path: &Path, owner: &Owner) -> Result<(), StorageError> {
+        let temporary_path = path.with_extension("new");
+        let place = temporary_path.display().to_string();
+        let create = || Self::open_file(place.clone(), owner, &temporary_path);
         let failed =
             |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
         match create() {
-            Ok(made) => drop(made),
+            Ok(store) => drop(store),
             Err(in_use @ StorageError::InUse { .. }) => return Err(in_use),
-            Err(_) if beside.exists() => {
+            Err(_) if temporary_path.exists() => {
                 // This is the leftover of a crash. Nothing in it was ever acknowledged.
-                std::fs::remove_file(&beside).map_err(failed)?;
+                std::fs::remove_file(&temporary_path).map_err(failed)?;
                 drop(create()?);
             }
             Err(error) => return Err(error),
         }
-        std::fs::rename(&beside, path).map_err(failed)
+        std::fs::rename(&temporary_path, path).map_err(failed)
     }
 
     /// Opens the store on a custom storage backend. `place` names it in errors.
@@ -179,7 +179,7 @@ impl RedbStorage {
     ) -> Result<RedbStorage, StorageError> {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
-        let create = || builder.create_with_backend(Settled::new(backend));
+        let create = || builder.create_with_backend(RewritingBackend::new(backend));
         let opened = catch_unwind(AssertUnwindSafe(create));
         let database = match opened {
             Ok(Ok(database)) => database,
@@ -218,9 +218,9 @@ impl RedbStorage {
     fn check_owner(&self, owner: &Owner) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {
-            let mut meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
-            transaction.open_table(LOG).map_err(|error| self.failed(error))?;
-            transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+            let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
+            transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
+            transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             self.create_log_tables(&transaction)?;
             match self.read_meta::<u32>(&meta, "format")? {
                 None => {
@@ -240,25 +240,25 @@ impl RedbStorage {
                 return Err(StorageError::OtherOwner { place, found, expected });
             }
         }
-        transaction.commit().map_err(|error| self.failed(error))
+        transaction.commit().map_err(|error| self.storage_error(error))
     }
 
     fn read_durable(&self) -> Result<Durable, StorageError> {
-        let transaction = self.database.begin_read().map_err(|error| self.failed(error))?;
-        let meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
-        let log = transaction.open_table(LOG).map_err(|error| self.failed(error))?;
+        let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
+        let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
+        let log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
         let mut entries = Vec::new();
-        for record in log.iter().map_err(|error| self.failed(error))? {
-            let (key, value) = record.map_err(|error| self.failed(error))?;
+        for record in log.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = record.map_err(|error| self.storage_error(error))?;
             let name = format!("log entry {}", key.value());
-            let entry: Entry = self.open_record(&name, &key.value().to_le_bytes(), value.value())?;
+            let entry: Entry = self.decode_record(&name, &key.value().to_le_bytes(), value.value())?;
             if entry.at.index != LogIndex::new(key.value()) {
                 return Err(damaged(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
             }
             entries.push(entry);
         }
         let snapshot = match self.read_meta::<SnapshotRecord>(&meta, "snapshot")? {
-            Some(named) => Some(self.read_snapshot(&transaction, named)?),
+            Some(current) => Some(self.read_snapshot(&transaction, current)?),
             None => None,
         };
         Ok(Durable {
@@ -277,7 +277,7 @@ impl RedbStorage {
     /// a crash, it would mistake a corrupt commit for an unfinished one and roll it back, so the node would forget an
     /// acknowledged vote or entry.
     fn begin_write(&self) -> Result<WriteTransaction, StorageError> {
-        let mut transaction = self.database.begin_write().map_err(|error| self.failed(error))?;
+        let mut transaction = self.database.begin_write().map_err(|error| self.storage_error(error))?;
         transaction.set_two_phase_commit(true);
         Ok(transaction)
     }
@@ -288,7 +288,7 @@ impl RedbStorage {
         self.write_meta(&transaction, batch)?;
         self.write_entries(&transaction, batch)?;
         self.change_logs(&transaction, &batch.logs)?;
-        transaction.commit().map_err(|error| self.failed(error))
+        transaction.commit().map_err(|error| self.storage_error(error))
     }
 
     fn write_meta(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
@@ -297,7 +297,7 @@ impl RedbStorage {
         if boot.is_none() && standing.is_none() && hard_state.is_none() && !has_snapshot {
             return Ok(());
         }
-        let mut meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
+        let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
         if let Some(boot) = boot {
             self.put_meta(&mut meta, "boot", boot)?;
         }
@@ -305,9 +305,10 @@ impl RedbStorage {
             self.put_meta(&mut meta, "standing", standing)?;
         }
         if has_snapshot {
-            let mut snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+            let mut snapshots =
+                transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             for snapshot in snapshot.iter().chain(compact) {
-                self.name(&mut meta, &mut snapshots, snapshot)?;
+                self.set_current_snapshot(&mut meta, &mut snapshots, snapshot)?;
             }
         }
         if let Some(hard_state) = hard_state {
@@ -321,35 +322,35 @@ impl RedbStorage {
         if snapshot.is_none() && compact.is_none() && entries.is_empty() {
             return Ok(());
         }
-        let mut log = transaction.open_table(LOG).map_err(|error| self.failed(error))?;
+        let mut log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
         if snapshot.is_some() {
-            log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.failed(error))?;
+            log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         if let Some(snapshot) = compact {
             let covered = ..=snapshot.at.index.value();
-            log.retain_in(covered, |_, _| false).map_err(|error| self.failed(error))?;
+            log.retain_in(covered, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         if let Some(first) = entries.first() {
             let replaced = first.at.index.value()..;
-            log.retain_in(replaced, |_, _| false).map_err(|error| self.failed(error))?;
+            log.retain_in(replaced, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         for entry in entries {
             let index = entry.at.index.value();
-            let record = seal_record(&index.to_le_bytes(), entry);
-            log.insert(index, record.as_slice()).map_err(|error| self.failed(error))?;
+            let record = encode_record(&index.to_le_bytes(), entry);
+            log.insert(index, record.as_slice()).map_err(|error| self.storage_error(error))?;
         }
         Ok(())
     }
 
     /// Makes a snapshot the current one. The first snapshot of a new cluster was not saved before, so it is
     /// saved here.
-    fn name(
+    fn set_current_snapshot(
         &self,
         meta: &mut redb::Table<'_, &'static str, &'static [u8]>,
         snapshots: &mut SnapshotTable<'_>,
         snapshot: &Snapshot,
     ) -> Result<(), StorageError> {
-        let mut parts = snapshots.range(parts_of(snapshot.at)).map_err(|error| self.failed(error))?;
+        let mut parts = snapshots.range(parts_of(snapshot.at)).map_err(|error| self.storage_error(error))?;
         let is_saved = parts.next().is_some();
         drop(parts);
         if !is_saved {
@@ -364,7 +365,7 @@ impl RedbStorage {
         let parts = snapshot.state.chunks(PART_BYTES).chain(snapshot.state.is_empty().then_some(&[][..]));
         for (number, part) in (0..).zip(parts) {
             let key = (at.index.value(), at.term.value(), number);
-            snapshots.insert(key, part).map_err(|error| self.failed(error))?;
+            snapshots.insert(key, part).map_err(|error| self.storage_error(error))?;
         }
         Ok(())
     }
@@ -372,41 +373,43 @@ impl RedbStorage {
     fn save_snapshot(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {
-            let meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
-            let named = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|named| named.at);
-            let mut snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
-            let is_named = |key: (u64, u64, u64)| {
-                named.is_some_and(|at| (at.index.value(), at.term.value()) == (key.0, key.1))
+            let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
+            let current = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|current| current.at);
+            let mut snapshots =
+                transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
+            let is_current = |key: (u64, u64, u64)| {
+                current.is_some_and(|at| (at.index.value(), at.term.value()) == (key.0, key.1))
             };
             snapshots
-                .retain_in::<(u64, u64, u64), _>(.., |key, _| is_named(key))
-                .map_err(|error| self.failed(error))?;
-            if named != Some(snapshot.at) {
+                .retain_in::<(u64, u64, u64), _>(.., |key, _| is_current(key))
+                .map_err(|error| self.storage_error(error))?;
+            if current != Some(snapshot.at) {
                 self.put_parts(&mut snapshots, snapshot)?;
             }
         }
-        transaction.commit().map_err(|error| self.failed(error))
+        transaction.commit().map_err(|error| self.storage_error(error))
     }
 
     fn read_snapshot(
         &self,
         transaction: &redb::ReadTransaction,
-        named: SnapshotRecord,
+        current: SnapshotRecord,
     ) -> Result<Snapshot, StorageError> {
-        let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+        let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
         let mut state = BytesMut::new();
-        for part in snapshots.range(parts_of(named.at)).map_err(|error| self.failed(error))? {
-            let (_, part) = part.map_err(|error| self.failed(error))?;
+        for part in snapshots.range(parts_of(current.at)).map_err(|error| self.storage_error(error))? {
+            let (_, part) = part.map_err(|error| self.storage_error(error))?;
             state.extend_from_slice(part.value());
         }
-        let snapshot = Snapshot { at: named.at, membership: named.membership.clone(), state: state.freeze() };
+        let snapshot =
+            Snapshot { at: current.at, membership: current.membership.clone(), state: state.freeze() };
         let found = SnapshotRecord::of(&snapshot);
-        if (found.length, found.checksum) != (named.length, named.checksum) {
+        if (found.length, found.checksum) != (current.length, current.checksum) {
             let reason = format!(
                 "it has {} bytes with checksum {:016x}, not {} with {:016x}",
-                found.length, found.checksum, named.length, named.checksum
+                found.length, found.checksum, current.length, current.checksum
             );
-            return Err(damaged(&self.place, &format!("the snapshot at {}", named.at.index), &reason));
+            return Err(damaged(&self.place, &format!("the snapshot at {}", current.at.index), &reason));
         }
         Ok(snapshot)
     }
@@ -416,8 +419,8 @@ impl RedbStorage {
         meta: &impl ReadableTable<&'static str, &'static [u8]>,
         key: &str,
     ) -> Result<Option<T>, StorageError> {
-        let record = meta.get(key).map_err(|error| self.failed(error))?;
-        record.map(|record| self.open_record(key, key.as_bytes(), record.value())).transpose()
+        let record = meta.get(key).map_err(|error| self.storage_error(error))?;
+        record.map(|record| self.decode_record(key, key.as_bytes(), record.value())).transpose()
     }
 
     fn put_meta<T: Serialize>(
@@ -426,12 +429,12 @@ impl RedbStorage {
         key: &str,
         value: &T,
     ) -> Result<(), StorageError> {
-        let record = seal_record(key.as_bytes(), value);
-        meta.insert(key, record.as_slice()).map_err(|error| self.failed(error))?;
+        let record = encode_record(key.as_bytes(), value);
+        meta.insert(key, record.as_slice()).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
-    fn open_record<T: DeserializeOwned>(
+    fn decode_record<T: DeserializeOwned>(
         &self,
         name: &str,
         key: &[u8],
@@ -449,7 +452,7 @@ impl RedbStorage {
         codec::decode(body).map_err(|error| damaged(&self.place, name, &error.to_string()))
     }
 
-    fn failed(&self, error: impl Into<redb::Error>) -> StorageError {
+    fn storage_error(&self, error: impl Into<redb::Error>) -> StorageError {
         StorageError::Failed { place: self.place.clone(), reason: error.into().to_string() }
     }
 
@@ -485,7 +488,7 @@ impl Storage for RedbStorage {
     }
 }
 
-fn seal_record<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
+fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
     let body = codec::encode(value);
     let mut record = checksum(key, &body).to_le_bytes().to_vec();
     record.extend_from_slice(&body);

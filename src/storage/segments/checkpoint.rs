@@ -18,24 +18,24 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::content::{Content, read_file};
-use super::current::Full;
+use super::content::{LoadedSegment, read_file};
+use super::current::FullSegment;
 use super::folder::AnyFolder;
 use super::gap::Gap;
-use super::replay::{Next, Replay};
+use super::replay::{Replay, Successor};
 use super::spares::segment_name;
 use crate::base::codec;
 use crate::base::primitives::to_usize;
 use crate::storage::folder::Bytes as FileBytes;
 
 pub(super) const NAME: &str = "checkpoint";
-const UNFINISHED: &str = "checkpoint.new";
+const TEMPORARY_NAME: &str = "checkpoint.new";
 /// Format of the file. Raise it when a type inside of `Replay` changes.
 const FORMAT: u64 = 1;
 /// Minimum number of segments between two checkpoints.
 pub(super) const INTERVAL_MIN: u64 = 2;
 /// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
-const BYTES_PER_BYTE: u64 = 8;
+const SEGMENT_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
 /// Maximum number of intervals that one job replays, because a store that is closed waits for it.
 const INTERVALS_PER_JOB: u64 = 16;
 
@@ -43,8 +43,8 @@ const INTERVALS_PER_JOB: u64 = 16;
 pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Option<Replay> {
     let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk()?;
-    let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
-    let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
+    let is_intact = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
+    let mut replay: Replay = is_intact.then(|| codec::decode_state(body))?.ok()?;
     if !replay.summaries.add_up() || !replay.index.adds_up() {
         return None;
     }
@@ -52,15 +52,15 @@ pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Optio
     let first = *numbers.first()?;
     let last = *replay.full.back()?;
     while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
-        replay.before = replay.before.max(released.highest);
+        replay.snapshot_index_min = replay.snapshot_index_min.max(released.highest_index);
     }
     let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
     if !numbers.starts_with(&expected) {
         return None;
     }
-    let continues = match Next::after(folder, last.number, owner)? {
-        Next::Record(first) => replay.continues_with(first.header),
-        Next::Gap(gap) => gap.previous_end == last.end,
+    let continues = match Successor::after(folder, last.number, owner)? {
+        Successor::Record(first) => replay.continues_with(first.header),
+        Successor::Gap(gap) => gap.previous_end == last.end,
     };
     continues.then_some(replay)
 }
@@ -72,41 +72,43 @@ pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
     let checksum = xxh3_64_with_seed(&bytes[8..], FORMAT);
     bytes[..8].copy_from_slice(&checksum.to_le_bytes());
     let write = || -> io::Result<()> {
-        let mut file = folder.create(UNFINISHED)?;
+        let mut file = folder.create(TEMPORARY_NAME)?;
         file.write(0, &bytes)?;
         file.sync()?;
-        folder.rename(UNFINISHED, NAME)
+        folder.rename(TEMPORARY_NAME, NAME)
     };
     if let Err(error) = write() {
         tracing::debug!(%error, "cannot write a checkpoint");
-        let _ = folder.remove(UNFINISHED);
+        let _ = folder.remove(TEMPORARY_NAME);
         return None;
     }
     u64::try_from(bytes.len()).ok()
 }
 
-/// Replays up to `most` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
+/// Replays up to `segments_max` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
 ///
 /// It gives up if a segment is released meanwhile, or has damage outside of payloads.
-fn advance(folder: &dyn AnyFolder, owner: u64, full: &[Full], most: u64) -> Option<u64> {
+fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_max: u64) -> Option<u64> {
     let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
     let mut replay = load(folder, owner, &numbers).unwrap_or_default();
-    for (read, written) in full.iter().skip(replay.full.len()).enumerate() {
+    for (replayed_count, written) in full.iter().skip(replay.full.len()).enumerate() {
         let number = written.number;
         // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
-        if read >= to_usize(most) && replay.serial > 0 {
+        if replayed_count >= to_usize(segments_max) && replay.serial > 0 {
             break;
         }
         if written.is_gap() {
-            replay.pass(number, &Gap::load(folder, "", number, owner).ok()??);
+            replay.apply_gap(number, &Gap::load(folder, "", number, owner).ok()??);
             continue;
         }
-        let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
-        let found = replay.run(&mut content, || Next::after(folder, number, owner)).ok()?.full;
-        if found.end != written.end {
+        let mut content =
+            LoadedSegment::load_zeroing_lost(folder, &segment_name(number), number, owner).ok()?;
+        let replayed =
+            replay.replay_segment(&mut content, || Successor::after(folder, number, owner)).ok()?.full;
+        if replayed.end != written.end {
             return None;
         }
-        replay.full.push_back(found);
+        replay.full.push_back(replayed);
         replay.entries.clear();
     }
     (replay.serial > 0).then(|| save(folder, &replay))?
@@ -118,18 +120,18 @@ pub(super) struct Checkpoints {
     /// Receives the length of the checkpoint when the running job has released the directory.
     job: Option<mpsc::Receiver<Option<u64>>>,
     /// Number of the segment that was the current one when the last job began.
-    begun_in: u64,
+    last_job_segment: u64,
     /// Length of the last checkpoint, in bytes.
     length: u64,
 }
 
 impl Checkpoints {
     pub(super) fn new(folder: Box<dyn AnyFolder>, segment: u64) -> Checkpoints {
-        Checkpoints { folder, job: None, begun_in: segment, length: 0 }
+        Checkpoints { folder, job: None, last_job_segment: segment, length: 0 }
     }
 
     /// Starts a job if enough segments were filled since the last one, and that has ended.
-    pub(super) fn begin_if_due(&mut self, owner: u64, full: &[Full]) {
+    pub(super) fn start_if_due(&mut self, owner: u64, full: &[FullSegment]) {
         match self.job.as_ref().map(mpsc::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return,
             Some(Ok(Some(length))) => self.length = length,
@@ -137,19 +139,19 @@ impl Checkpoints {
         }
         self.job = None;
         let Some(last) = full.last().filter(|last| !last.is_gap()) else { return };
-        let interval = INTERVAL_MIN.max(self.length * BYTES_PER_BYTE / last.length);
-        if last.number + 1 < self.begun_in + interval {
+        let interval = INTERVAL_MIN.max(self.length * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last.length);
+        if last.number + 1 < self.last_job_segment + interval {
             return;
         }
-        let (result, job) = mpsc::channel();
+        let (sender, job) = mpsc::channel();
         self.job = Some(job);
-        self.begun_in = last.number + 1;
+        self.last_job_segment = last.number + 1;
         let folder = self.folder.share();
         let full = full.to_vec();
         self.folder.run(Box::new(move || {
             let length = advance(&*folder, owner, &full, interval * INTERVALS_PER_JOB);
             drop(folder);
-            let _ = result.send(length);
+            let _ = sender.send(length);
         }));
     }
 }

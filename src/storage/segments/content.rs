@@ -10,8 +10,8 @@ use super::folder::{AnyFile, AnyFolder};
 use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
-    ALIGNMENT, CHAIN_BYTES, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment,
-    record_bytes,
+    ALIGNMENT, CHAIN_BYTES, HeaderError, OffsetFinder, RECORD_HEADER_BYTES, RecordHeader,
+    SEGMENT_HEADER_BYTES, Segment, record_bytes,
 };
 use super::spares::segment_name;
 use crate::base::codec;
@@ -25,18 +25,18 @@ use crate::storage::folder::{Bytes as FileBytes, is_lost};
 const BLOCK_BYTES: usize = 4096;
 
 /// A segment in memory.
-pub(super) struct Content {
+pub(super) struct LoadedSegment {
     pub(super) segment: Segment,
     pub(super) bytes: Vec<u8>,
     /// Offsets and right values of the bytes that were corrected. The file still has the wrong ones.
     pub(super) corrections: Vec<(u64, u8)>,
     /// Offset after the last record that was looked at, and its header.
-    previous: Option<(u64, Header)>,
+    previous: Option<(u64, RecordHeader)>,
 }
 
 /// A decoded record.
-pub(super) struct Decoded {
-    pub(super) header: Header,
+pub(super) struct DecodedRecord {
+    pub(super) header: RecordHeader,
     pub(super) record: Record<'static>,
     /// Number of the segment, and offset of the first payload in it.
     segment: u64,
@@ -48,10 +48,10 @@ pub(super) struct Decoded {
     pub(super) is_confirmed: bool,
 }
 
-impl Decoded {
+impl DecodedRecord {
     /// Returns its changes of partition logs.
     pub(super) fn changes(&self) -> impl Iterator<Item = LocatedChange<'_>> {
-        logs::found(self.record.logs(), self.segment, self.payloads_at)
+        logs::locate(self.record.logs(), self.segment, self.payloads_at)
     }
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
@@ -61,78 +61,88 @@ impl Decoded {
 }
 
 /// Reason why one segment cannot be read.
-pub(super) enum Fault {
+pub(super) enum SegmentError {
     System(io::Error),
     Owner,
     Header(HeaderError),
     Body(String),
 }
 
-impl Fault {
-    pub(super) fn at(self, place: &str, number: u64) -> StorageError {
+impl SegmentError {
+    pub(super) fn into_storage_error(self, place: &str, number: u64) -> StorageError {
         let place = place.to_owned();
         let record = segment_name(number);
         match self {
-            Fault::System(error) if is_lost(&error) => {
+            SegmentError::System(error) if is_lost(&error) => {
                 StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
             }
-            Fault::System(error) => StorageError::Failed { place, reason: error.to_string() },
-            Fault::Owner => StorageError::Foreign { place },
-            Fault::Header(HeaderError::Format(found)) => {
+            SegmentError::System(error) => StorageError::Failed { place, reason: error.to_string() },
+            SegmentError::Owner => StorageError::Foreign { place },
+            SegmentError::Header(HeaderError::Format(found)) => {
                 StorageError::Format { place, found, supported: super::record::FORMAT }
             }
-            Fault::Header(HeaderError::Torn) => {
+            SegmentError::Header(HeaderError::Torn) => {
                 let reason = "its header is invalid".to_owned();
                 StorageError::Damaged { place, record, reason }
             }
-            Fault::Body(reason) => StorageError::Damaged { place, record, reason },
+            SegmentError::Body(reason) => StorageError::Damaged { place, record, reason },
         }
     }
 }
 
-impl Content {
+impl LoadedSegment {
     /// Reads a whole segment.
-    pub(super) fn load(folder: &dyn AnyFolder, number: u64, owner: u64) -> Result<Content, Fault> {
-        let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(Fault::System)?;
-        Content::of(bytes, number, owner)
+    pub(super) fn load(
+        folder: &dyn AnyFolder,
+        number: u64,
+        owner: u64,
+    ) -> Result<LoadedSegment, SegmentError> {
+        let bytes =
+            read_file(folder, &segment_name(number), FileBytes::read).map_err(SegmentError::System)?;
+        LoadedSegment::from_bytes(bytes, number, owner)
     }
 
     /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
-    pub(super) fn load_readable(
+    pub(super) fn load_zeroing_lost(
         folder: &dyn AnyFolder,
         name: &str,
         number: u64,
         owner: u64,
-    ) -> Result<Content, Fault> {
-        Content::of(read_file(folder, name, read_readable).map_err(Fault::System)?, number, owner)
+    ) -> Result<LoadedSegment, SegmentError> {
+        LoadedSegment::from_bytes(
+            read_file(folder, name, read_zeroing_lost).map_err(SegmentError::System)?,
+            number,
+            owner,
+        )
     }
 
-    fn of(bytes: Vec<u8>, number: u64, owner: u64) -> Result<Content, Fault> {
+    fn from_bytes(bytes: Vec<u8>, number: u64, owner: u64) -> Result<LoadedSegment, SegmentError> {
         let segment = match Segment::decode(&bytes) {
             Err(HeaderError::Torn) => Segment::rebuild(&bytes, number, owner).ok_or(HeaderError::Torn),
             decoded => decoded,
         };
-        let segment = segment.map_err(Fault::Header)?;
+        let segment = segment.map_err(SegmentError::Header)?;
         if segment.owner != owner {
-            return Err(Fault::Owner);
+            return Err(SegmentError::Owner);
         }
         if segment.number != number {
-            return Err(Fault::Body(format!("its header belongs to segment {}", segment.number)));
+            return Err(SegmentError::Body(format!("its header belongs to segment {}", segment.number)));
         }
-        let mut content = Content { segment, bytes, corrections: Vec::new(), previous: None };
+        let mut content = LoadedSegment { segment, bytes, corrections: Vec::new(), previous: None };
         content.correct_header(0, &segment.encode());
         Ok(content)
     }
 
     /// Makes sure that a header has these bytes.
-    fn correct_header(&mut self, offset: u64, right: &[u8]) {
-        let found = &mut self.bytes[to_usize(offset)..][..right.len()];
-        if found == right {
+    fn correct_header(&mut self, offset: u64, expected: &[u8]) {
+        let actual = &mut self.bytes[to_usize(offset)..][..expected.len()];
+        if actual == expected {
             return;
         }
-        let wrong = (offset..).zip(found.iter().zip(right)).filter(|(_, (found, right))| found != right);
-        self.corrections.extend(wrong.map(|(at, (_, right))| (at, *right)));
-        found.copy_from_slice(right);
+        let wrong =
+            (offset..).zip(actual.iter().zip(expected)).filter(|(_, (actual, expected))| actual != expected);
+        self.corrections.extend(wrong.map(|(at, (_, expected))| (at, *expected)));
+        actual.copy_from_slice(expected);
         let name = segment_name(self.segment.number);
         tracing::warn!(
             "the header at byte {offset} of {name} is damaged; it is corrected, but check the disk"
@@ -141,35 +151,41 @@ impl Content {
     }
 
     /// Rebuilds the invalid header at `offset`, if a record must begin there and its body is intact.
-    fn rebuild_header(&mut self, offset: u64) -> Option<Header> {
+    fn rebuild_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
-        let damaged = Header::decode_any(bytes)?;
+        let damaged = RecordHeader::decode_any(bytes)?;
         let rest = &bytes[RECORD_HEADER_BYTES..];
         let chains: Vec<(u64, u32)> = match self.previous {
             Some((end, previous)) if end == offset => vec![(previous.serial + 1, previous.checksum)],
             // The predecessor is in another segment, so only damage to one byte of these two fields can be undone.
-            _ if offset == HEADER_BYTES => {
+            _ if offset == SEGMENT_HEADER_BYTES => {
                 let with_byte = |(at, mask): (usize, u8)| {
                     let mut bytes = damaged.encode();
                     bytes[at] ^= mask;
-                    Header::decode_any(&bytes).filter(|header| self.segment.begins(offset, *header))
+                    RecordHeader::decode_any(&bytes)
+                        .filter(|header| self.segment.is_valid_header(offset, *header))
                 };
                 let changes = CHAIN_BYTES.flat_map(|at| (1..=u8::MAX).map(move |mask| (at, mask)));
-                changes.filter_map(with_byte).chain([damaged]).map(|it| (it.serial, it.before)).collect()
+                changes
+                    .filter_map(with_byte)
+                    .chain([damaged])
+                    .map(|candidate| (candidate.serial, candidate.previous_checksum))
+                    .collect()
             }
             _ => return None,
         };
         let (record, used): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
         let body = rest.get(..used.checked_add(to_usize(logs::payload_bytes(record.logs())))?)?;
         let next = self.header(offset + record_bytes(body.len()));
-        let mut possible =
-            chains.into_iter().map(|(serial, before)| self.segment.header_of(offset, serial, before, body));
+        let mut candidates = chains.into_iter().map(|(serial, previous_checksum)| {
+            self.segment.header_of(offset, serial, previous_checksum, body)
+        });
         // A header that continues a known predecessor is not stale.
-        let has_predecessor = offset > HEADER_BYTES;
-        let header = possible.find(|it| {
-            it.is_confirmed_by(&damaged)
-                || (has_predecessor && it.differs_only_in_checksum(&damaged))
-                || next.is_some_and(|next| next.before == it.checksum)
+        let has_predecessor = offset > SEGMENT_HEADER_BYTES;
+        let header = candidates.find(|candidate| {
+            candidate.is_confirmed_by(&damaged)
+                || (has_predecessor && candidate.differs_only_in_checksum(&damaged))
+                || next.is_some_and(|next| next.previous_checksum == candidate.checksum)
         })?;
         self.correct_header(offset, &header.encode());
         Some(header)
@@ -180,18 +196,18 @@ impl Content {
     }
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
-    pub(super) fn record(&mut self, offset: u64) -> Option<Header> {
+    pub(super) fn record(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.header(offset).or_else(|| self.rebuild_header(offset))?;
         self.previous = Some((offset + record_bytes(header.length), header));
-        let is_valid =
-            self.segment.holds(offset, header, self.body(offset, header)) || self.correct(offset, header);
+        let is_valid = self.segment.is_valid_body(offset, header, self.body(offset, header))
+            || self.correct(offset, header);
         is_valid.then_some(header)
     }
 
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
-    pub(super) fn header(&self, offset: u64) -> Option<Header> {
-        Header::decode(self.bytes.get(to_usize(offset)..)?)
-            .filter(|header| self.segment.begins(offset, *header))
+    pub(super) fn header(&self, offset: u64) -> Option<RecordHeader> {
+        RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)
+            .filter(|header| self.segment.is_valid_header(offset, *header))
     }
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
@@ -199,49 +215,50 @@ impl Content {
     /// Without a seal, no checksum confirms the rest of the body. But damage that extends from there into the first payload
     /// changes the length of the last batch, and then the lengths do not add up. Only high watermarks may follow that length:
     /// do not use them.
-    pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<Decoded> {
+    pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
-        let payloads = decoded.changes().filter_map(|found| Some(found.batch()?.1.records));
+        let payloads = decoded.changes().filter_map(|change| Some(change.batch()?.1.records));
         let is_damaged = |payload: &PayloadLocation| {
             payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
         };
         let damaged: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
         if logs::has_seal(decoded.record.logs()) {
             let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_at)];
-            return logs::is_sealed(head, header.serial).then_some(Decoded { damaged, ..decoded });
+            return logs::is_sealed(head, header.serial).then_some(DecodedRecord { damaged, ..decoded });
         }
-        let changes =
-            decoded.changes().filter(|found| !matches!(found, LocatedChange::Changed(_, What::Committed(_))));
+        let changes = decoded
+            .changes()
+            .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
         let ends_with_length = changes.last()?.batch().is_some();
         let is_plausible = *damaged.first()? > decoded.payloads_at || ends_with_length;
-        is_plausible.then_some(Decoded { damaged, is_confirmed: false, ..decoded })
+        is_plausible.then_some(DecodedRecord { damaged, is_confirmed: false, ..decoded })
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
-    pub(super) fn passable(&mut self, offset: u64) -> Option<Decoded> {
+    pub(super) fn decode_confirmable(&mut self, offset: u64) -> Option<DecodedRecord> {
         match self.record(offset) {
             Some(header) => self.decode(offset, header).ok(),
             None => self.with_damaged_payload(offset),
         }
     }
 
-    fn body(&self, offset: u64, header: Header) -> &[u8] {
+    fn body(&self, offset: u64, header: RecordHeader) -> &[u8] {
         &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..][..header.length]
     }
 
-    pub(super) fn decode(&self, offset: u64, header: Header) -> Result<Decoded, Fault> {
+    pub(super) fn decode(&self, offset: u64, header: RecordHeader) -> Result<DecodedRecord, SegmentError> {
         let (record, used): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
-            .map_err(|error| Fault::Body(error.to_string()))?;
+            .map_err(|error| SegmentError::Body(error.to_string()))?;
         let payload_bytes = to_u64(header.length - used);
         if payload_bytes != logs::payload_bytes(record.logs()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
-            return Err(Fault::Body(reason));
+            return Err(SegmentError::Body(reason));
         }
         let segment = self.segment.number;
         let payloads_at = offset + to_u64(RECORD_HEADER_BYTES + used);
-        Ok(Decoded {
+        Ok(DecodedRecord {
             header,
             record,
             segment,
@@ -253,15 +270,15 @@ impl Content {
     }
 
     /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
-    fn correct(&mut self, offset: u64, header: Header) -> bool {
+    fn correct(&mut self, offset: u64, header: RecordHeader) -> bool {
         let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
             return false;
         };
         let byte = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
         let mask = 1 << (bit % 8);
         self.bytes[byte] ^= mask;
-        let confirms = |found: LocatedChange<'_>| {
-            let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
+        let confirms = |change: LocatedChange<'_>| {
+            let Some(payload) = change.batch().map(|(_, entry)| entry.records.range()) else { return false };
             payload.contains(&byte) && records::is_sound(&self.bytes[payload])
         };
         if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms)) {
@@ -277,50 +294,50 @@ impl Content {
 
     /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment. Returns the first offset at which
     /// there is none, if that is before `end`.
-    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded, &[u8])) -> Option<u64> {
-        let mut offset = HEADER_BYTES;
-        let mut gap = None;
+    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(DecodedRecord, &[u8])) -> Option<u64> {
+        let mut offset = SEGMENT_HEADER_BYTES;
+        let mut first_hole = None;
         while offset < end {
-            if let Some(decoded) = self.passable(offset).filter(|decoded| decoded.is_confirmed) {
+            if let Some(decoded) = self.decode_confirmable(offset).filter(|decoded| decoded.is_confirmed) {
                 offset += record_bytes(decoded.header.length);
                 visit(decoded, &self.bytes);
             } else {
-                gap.get_or_insert(offset);
+                first_hole.get_or_insert(offset);
                 offset += ALIGNMENT;
             }
         }
-        gap
+        first_hole
     }
 }
 
 /// Reads the first record of a segment, if it is valid.
-pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Decoded> {
-    let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
-    let header = content.record(HEADER_BYTES)?;
-    content.decode(HEADER_BYTES, header).ok()
+pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<DecodedRecord> {
+    let mut content = LoadedSegment::load_zeroing_lost(folder, &segment_name(number), number, owner).ok()?;
+    let header = content.record(SEGMENT_HEADER_BYTES)?;
+    content.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
 
 /// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
 ///
 /// A write that the disk has misdirected may have replaced the last records before it, too. Then no record is left behind
 /// them at its own place.
-pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> bool {
+pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64) -> bool {
     let length = content.length();
     let aligned = to_usize(ALIGNMENT);
-    let offsets = Offsets::of(&content.segment);
+    let offsets = OffsetFinder::new(&content.segment);
     let is_later = |at: u64| {
         let bytes = &content.bytes[to_usize(at)..];
-        let Some(header) = Header::decode(bytes).filter(|header| header.serial > serial) else {
+        let Some(header) = RecordHeader::decode(bytes).filter(|header| header.serial > serial) else {
             return false;
         };
         let written_for = offsets.find(&header);
         // Few other bytes get this far, so that few bodies are read in vain.
         let is_possible = written_for < length && written_for.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
-        is_possible && content.segment.holds(written_for, header, body)
+        is_possible && content.segment.is_valid_body(written_for, header, body)
     };
     // A write that has replaced the first record can begin in the padding of the segment's header.
-    let from = if offset == HEADER_BYTES { 0 } else { offset };
+    let from = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
     (from..length).step_by(aligned).any(is_later)
 }
 
@@ -337,7 +354,11 @@ pub(super) fn read_file(
 }
 
 /// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
-pub(super) fn read_readable(file: &dyn AnyFile, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+pub(super) fn read_zeroing_lost(
+    file: &dyn AnyFile,
+    mut offset: u64,
+    mut buffer: &mut [u8],
+) -> io::Result<()> {
     match file.read(offset, buffer) {
         Err(error) if is_lost(&error) => {}
         read => return read,

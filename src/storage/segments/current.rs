@@ -6,45 +6,45 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::folder::{AnyFolder, File};
-use super::record::{HEADER_BYTES, Segment};
-use super::spares::{Creation, Spare, make_zeros, segment_name};
+use super::record::{SEGMENT_HEADER_BYTES, Segment};
+use super::spares::{Creation, Spare, create_zeroed, segment_name};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;
 
 /// The segment to which new records are written.
-pub(super) struct Current {
+pub(super) struct CurrentSegment {
     pub(super) file: File,
     pub(super) segment: Segment,
     pub(super) length: u64,
     /// Offset of the first record after the state.
-    pub(super) begin: u64,
+    pub(super) records_start: u64,
     /// Offset at which the next record begins.
     pub(super) end: u64,
     /// Serial number and checksum of the last record.
     pub(super) serial: u64,
     pub(super) checksum: u32,
     /// Highest index of a Raft entry in the segment.
-    pub(super) highest: u64,
+    pub(super) highest_index: u64,
 }
 
 /// A segment that receives no more records.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Full {
+pub(super) struct FullSegment {
     pub(super) number: u64,
     /// Length of the file, in bytes.
     pub(super) length: u64,
     /// Bytes of records in the segment, without the state at its beginning.
-    pub(super) written: u64,
+    pub(super) written_bytes: u64,
     /// Offset after its last record.
     pub(super) end: u64,
     /// Highest index of a Raft entry in the segment.
-    pub(super) highest: u64,
+    pub(super) highest_index: u64,
 }
 
-impl Full {
+impl FullSegment {
     /// Describes a segment that a [gap](super::gap) has replaced.
-    pub(super) fn gap(number: u64, highest: u64) -> Full {
-        Full { number, length: 0, written: 0, end: 0, highest }
+    pub(super) fn gap(number: u64, highest_index: u64) -> FullSegment {
+        FullSegment { number, length: 0, written_bytes: 0, end: 0, highest_index }
     }
 
     pub(super) fn is_gap(&self) -> bool {
@@ -52,7 +52,7 @@ impl Full {
     }
 }
 
-impl Current {
+impl CurrentSegment {
     /// Creates the file of a segment, from zeros or from a spare file. It is durable under its name when this
     /// returns.
     ///
@@ -64,43 +64,43 @@ impl Current {
         spare: Option<Spare>,
         serial: u64,
         checksum: u32,
-    ) -> io::Result<Current> {
-        let (mut file, beside, length) = match &spare {
+    ) -> io::Result<CurrentSegment> {
+        let (mut file, temporary_name, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
-                let (file, beside) = make_zeros(folder, Creation::Now, length)?;
-                (file, beside, length)
+                let (file, temporary_name) = create_zeroed(folder, Creation::Now, length)?;
+                (file, temporary_name, length)
             }
         };
         file.write(0, &segment.encode())?;
         file.sync()?;
-        folder.rename(beside, &segment_name(segment.number))?;
+        folder.rename(temporary_name, &segment_name(segment.number))?;
         folder.sync()?;
-        let begin = HEADER_BYTES;
-        let end = HEADER_BYTES;
-        let highest = 0;
-        Ok(Current { file, segment, length, begin, end, serial, checksum, highest })
+        let records_start = SEGMENT_HEADER_BYTES;
+        let end = SEGMENT_HEADER_BYTES;
+        let highest_index = 0;
+        Ok(CurrentSegment { file, segment, length, records_start, end, serial, checksum, highest_index })
     }
 
     /// Returns whether a crash has left this segment without its state. Only the earlier segments have the state then.
-    pub(super) fn is_bare(&self) -> bool {
-        self.end == HEADER_BYTES && self.serial > 0
+    pub(super) fn lacks_state(&self) -> bool {
+        self.end == SEGMENT_HEADER_BYTES && self.serial > 0
     }
 
     /// Writes the record in `buffer`, which contains the state, and syncs the file.
-    pub(super) fn put_state(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        self.put(buffer)?;
-        self.begin = self.end;
+    pub(super) fn write_state(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.write_record(buffer)?;
+        self.records_start = self.end;
         self.file.sync()
     }
 
     /// Writes the record in `buffer` after the last one, without a sync.
-    pub(super) fn put(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        self.put_with(buffer, |file, at, bytes| file.write(at, bytes))
+    pub(super) fn write_record(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.write_record_with(buffer, |file, at, bytes| file.write(at, bytes))
     }
 
     /// Passes the record in `buffer` to `write`, with the offset after the last one.
-    pub(super) fn put_with(
+    pub(super) fn write_record_with(
         &mut self,
         buffer: &mut Vec<u8>,
         write: impl FnOnce(&mut File, u64, &[u8]) -> io::Result<()>,
@@ -115,24 +115,30 @@ impl Current {
     }
 
     /// Returns the description of this segment, after its last record.
-    pub(super) fn fill(&self) -> Full {
-        let Current { length, end, highest, .. } = *self;
-        Full { number: self.segment.number, length, written: end - self.begin, end, highest }
+    pub(super) fn as_full(&self) -> FullSegment {
+        let CurrentSegment { length, end, highest_index, .. } = *self;
+        FullSegment {
+            number: self.segment.number,
+            length,
+            written_bytes: end - self.records_start,
+            end,
+            highest_index,
+        }
     }
 }
 
 /// The segment that is being emptied.
 #[derive(Debug, Default)]
-pub(super) struct SegmentCompaction {
+pub(super) struct Mover {
     pub(super) segment: u64,
     /// Logs that may still have batches in it, each with the offset before which it has none.
-    pub(super) left: VecDeque<(PartitionId, Offset)>,
+    pub(super) pending: VecDeque<(PartitionId, Offset)>,
     pub(super) is_damaged: bool,
 }
 
-impl SegmentCompaction {
+impl Mover {
     pub(super) fn is_idle(&self) -> bool {
-        self.left.is_empty()
+        self.pending.is_empty()
     }
 
     /// Returns whether records were lost in this segment.

@@ -15,7 +15,7 @@ pub(super) struct State {
     pub(super) boot: BootId,
     pub(super) standing: formation::FormationState,
     pub(super) hard_state: HardState,
-    pub(super) snapshot: Option<Mark>,
+    pub(super) snapshot: Option<SnapshotMetadata>,
     /// Last entry of the log. The earlier segments are needed until a snapshot covers it.
     pub(super) last: LogIndex,
     /// Extents of the partition logs. Filled in only when a segment begins.
@@ -24,7 +24,7 @@ pub(super) struct State {
 
 /// Position and members of a snapshot, whose state is in a file of its own.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Mark {
+pub(super) struct SnapshotMetadata {
     pub(super) at: Position,
     pub(super) membership: Membership,
 }
@@ -44,9 +44,9 @@ pub(super) struct Change<'a> {
     pub(super) standing: Option<formation::FormationState>,
     pub(super) hard_state: Option<HardState>,
     /// Snapshot that replaces the whole log.
-    pub(super) snapshot: Option<Mark>,
+    pub(super) snapshot: Option<SnapshotMetadata>,
     /// Snapshot that replaces the log up to its position.
-    pub(super) compact: Option<Mark>,
+    pub(super) compact: Option<SnapshotMetadata>,
     pub(super) entries: Cow<'a, [Entry]>,
     /// Changes of partition logs. The payloads of their batches follow after this record.
     pub(super) logs: Cow<'a, [LogRecord]>,

@@ -1,10 +1,10 @@
 //! The store of a node that has never run. It has at most the [founding record](crate::formation#a-founding-record).
 
-use super::content::{Content, has_record_behind, read_file};
+use super::content::{LoadedSegment, has_later_record, read_file};
 use super::folder::AnyFolder;
 use super::format::{Change, Record};
 use super::is_of_store;
-use super::record::{HEADER_BYTES, Segment, record_bytes};
+use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
 use super::spares::{Creation, segment_name};
 use crate::formation::FormationState;
 use crate::storage::folder::Bytes;
@@ -21,15 +21,15 @@ pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
 
 fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
     let owner = Segment::decode(&read_file(folder, &segment_name(1), Bytes::read).ok()?).ok()?.owner;
-    let mut content = Content::load(folder, 1, owner).ok()?;
-    let Some(first) = content.passable(HEADER_BYTES) else {
-        return Some(!has_record_behind(&content, HEADER_BYTES, 0));
+    let mut content = LoadedSegment::load(folder, 1, owner).ok()?;
+    let Some(first) = content.decode_confirmable(SEGMENT_HEADER_BYTES) else {
+        return Some(!has_later_record(&content, SEGMENT_HEADER_BYTES, 0));
     };
     // The first write of a node has its boot number.
     let is_founding_record = matches!(
         first.record,
         Record::Batch(Change { boot: None, standing: Some(FormationState::Pledged(_)), .. })
     );
-    let end = HEADER_BYTES + record_bytes(first.header.length);
-    Some(is_founding_record && !has_record_behind(&content, end, first.header.serial))
+    let end = SEGMENT_HEADER_BYTES + record_bytes(first.header.length);
+    Some(is_founding_record && !has_later_record(&content, end, first.header.serial))
 }

@@ -16,7 +16,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::content::{Fault, read_file};
+use super::content::{SegmentError, read_file};
 use super::folder::AnyFolder;
 use super::spares::{GAP_SUFFIX, segment_name};
 use crate::base::codec;
@@ -25,7 +25,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::partition::log::What;
 use crate::storage::folder::Bytes as FileBytes;
 
-const UNFINISHED: &str = "new-gap";
+const TEMPORARY_NAME: &str = "new-gap";
 
 /// What a replay needs to know of a segment that is gone.
 #[derive(Debug, Deserialize, Serialize)]
@@ -33,9 +33,9 @@ pub(super) struct Gap {
     /// Offset after the last record of the previous segment.
     pub(super) previous_end: u64,
     /// Highest index of a Raft entry in the segment.
-    pub(super) highest: u64,
+    pub(super) highest_index: u64,
     /// End of the last batch of each log that is live in an earlier segment. Anything after it was truncated or moved.
-    pub(super) kept: SortedMap<PartitionId, Offset>,
+    pub(super) live_ends: SortedMap<PartitionId, Offset>,
 }
 
 impl Gap {
@@ -45,34 +45,35 @@ impl Gap {
         prefix: &str,
         number: u64,
         owner: u64,
-    ) -> Result<Option<Gap>, Fault> {
+    ) -> Result<Option<Gap>, SegmentError> {
         let bytes = match read_file(folder, &format!("{prefix}{}", name(number)), FileBytes::read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(Fault::System)?,
+            read => read.map_err(SegmentError::System)?,
         };
         let is_sound = |(sum, body): &(&[u8; 8], &[u8])| **sum == checksum(body, number, owner);
         let gap =
             bytes.split_first_chunk().filter(is_sound).and_then(|(_, body)| codec::decode_state(body).ok());
-        gap.map(Some)
-            .ok_or_else(|| Fault::Body(format!("the checksum of its {GAP_SUFFIX} file does not match")))
+        gap.map(Some).ok_or_else(|| {
+            SegmentError::Body(format!("the checksum of its {GAP_SUFFIX} file does not match"))
+        })
     }
 
     /// Returns the change that removes from a log what no longer counts.
     pub(super) fn change(&self, partition: PartitionId) -> What {
-        self.kept.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
+        self.live_ends.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
     }
 
     pub(super) fn save(&self, folder: &dyn AnyFolder, number: u64, owner: u64) -> io::Result<()> {
         let body = codec::encode(self);
-        let mut file = folder.create(UNFINISHED)?;
+        let mut file = folder.create(TEMPORARY_NAME)?;
         file.write(0, &[&checksum(&body, number, owner)[..], &body].concat())?;
         file.sync()?;
-        folder.rename(UNFINISHED, &name(number))
+        folder.rename(TEMPORARY_NAME, &name(number))
     }
 }
 
 /// Renames the file of a segment that the log no longer needs, so that an operator can examine it.
-pub(super) fn set_aside(folder: &dyn AnyFolder, number: u64) -> io::Result<()> {
+pub(super) fn quarantine(folder: &dyn AnyFolder, number: u64) -> io::Result<()> {
     let name = segment_name(number);
     folder.rename(&name, &format!("damaged.0.{name}"))
 }

@@ -3,9 +3,9 @@
 use std::io;
 
 use super::SegmentLog;
-use super::content::Fault;
-use super::current::Full;
-use super::gap::{self, Gap, set_aside};
+use super::content::SegmentError;
+use super::current::FullSegment;
+use super::gap::{self, Gap, quarantine};
 use super::spares::{is_full, segment_name};
 use crate::storage::folder::is_lost;
 
@@ -13,7 +13,7 @@ impl SegmentLog {
     /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
     pub(super) fn replace_holes(&mut self) -> io::Result<()> {
         // A replay needs a state after each gap.
-        if self.current.is_bare() {
+        if self.current.lacks_state() {
             return Ok(());
         }
         while let Some(number) = self.scrub.next_to_replace().filter(|_| self.mover.is_idle()) {
@@ -22,8 +22,8 @@ impl SegmentLog {
             }
             if self.index.is_in_use(number) {
                 // The moved batches must not use up the reserve.
-                if self.restock(0)? {
-                    self.begin_to_empty(number);
+                if self.ensure_spares(0)? {
+                    self.start_moving(number);
                 }
                 break;
             }
@@ -40,15 +40,16 @@ impl SegmentLog {
 
     /// Returns whether the segments up to this one have entries that no snapshot covers.
     pub(super) fn needs_snapshot(&self, number: u64) -> bool {
-        let all = self.full.iter().copied().chain([self.current.fill()]);
-        all.take_while(|full| full.number <= number).any(|full| full.highest > self.state.start())
+        let all = self.full.iter().copied().chain([self.current.as_full()]);
+        all.take_while(|full| full.number <= number)
+            .any(|full| full.highest_index > self.state.snapshot_index())
     }
 
     /// Writes a gap again if its file is damaged or missing.
     pub(super) fn verify_gap(&mut self, number: u64) -> io::Result<()> {
         match Gap::load(&*self.folder, "", number, self.owner) {
             Ok(Some(_)) => return Ok(()),
-            Err(Fault::System(error)) if !is_lost(&error) => {
+            Err(SegmentError::System(error)) if !is_lost(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::name(number));
                 return Ok(());
             }
@@ -67,15 +68,15 @@ impl SegmentLog {
     }
 
     fn write_gap(&mut self, number: u64) -> io::Result<()> {
-        let place = self.full.partition_point(|full| full.number < number);
-        let earlier = self.index.all_stretches().filter(|(_, stretch)| stretch.segment < number);
+        let position = self.full.partition_point(|full| full.number < number);
+        let earlier = self.index.all_extents().filter(|(_, extent)| extent.segment < number);
         let gap = Gap {
             previous_end: self.segment(number - 1).map_or(0, |previous| previous.end),
-            highest: self.full[place].highest,
-            kept: earlier.map(|(partition, stretch)| (partition, stretch.end)).collect(),
+            highest_index: self.full[position].highest_index,
+            live_ends: earlier.map(|(partition, extent)| (partition, extent.end)).collect(),
         };
         gap.save(&*self.folder, number, self.owner)?;
-        self.full[place] = Full::gap(number, gap.highest);
+        self.full[position] = FullSegment::gap(number, gap.highest_index);
         Ok(())
     }
 
@@ -83,7 +84,7 @@ impl SegmentLog {
     pub(super) fn discard(&mut self, number: u64) -> io::Result<()> {
         self.forget_segment(number);
         let removed = if self.mover.has_found_damage(number) {
-            set_aside(&*self.folder, number)
+            quarantine(&*self.folder, number)
         } else {
             self.folder.remove(&segment_name(number))
         };

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   log of a partition    0 ─── segment 3 ─── 410 ─ segment 4 ─ 598 ─── segment 7 ─── 912      stretches
-//!   segment 4             positions of its batches: see `heads`
+//!   segment 4             positions of its batches: see `positions`
 //! ```
 //!
 //! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
@@ -19,7 +19,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
-const BATCH_BYTES: u64 = 64;
+const BATCH_OVERHEAD_BYTES: u64 = 64;
 /// Maximum number of parts from which the size of a log is computed.
 const SAMPLED_MAX: usize = 256;
 
@@ -27,7 +27,7 @@ const SAMPLED_MAX: usize = 256;
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
     logs: SortedMap<PartitionId, Log>,
-    live: SortedMap<u64, Live>,
+    live: SortedMap<u64, LiveData>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -36,7 +36,7 @@ struct Log {
     end: Offset,
     high_watermark: Offset,
     /// Parts of the log, in order and without gaps.
-    stretches: VecDeque<LogExtent>,
+    extents: VecDeque<LogExtent>,
 }
 
 /// A contiguous part of a log in one segment, of one leader epoch.
@@ -52,14 +52,14 @@ pub(super) struct LogExtent {
 
 /// Data in a segment that is not deleted.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-struct Live {
-    stretches: u64,
+struct LiveData {
+    extents: u64,
     bytes: u64,
 }
 
 impl LogExtent {
     fn of(entry: &Entry<PayloadLocation>) -> LogExtent {
-        let bytes = u64::from(entry.length) + BATCH_BYTES;
+        let bytes = u64::from(entry.length) + BATCH_OVERHEAD_BYTES;
         LogExtent {
             first: entry.first,
             end: entry.end(),
@@ -89,7 +89,7 @@ impl LogExtent {
 
 impl Log {
     fn new(start: Offset) -> Log {
-        Log { start, end: start, high_watermark: start, stretches: VecDeque::new() }
+        Log { start, end: start, high_watermark: start, extents: VecDeque::new() }
     }
 }
 
@@ -104,19 +104,19 @@ impl Index {
     }
 
     /// Returns whether the segments from `first` on contain every record of every log.
-    pub(super) fn is_whole_from(&self, first: u64) -> bool {
+    pub(super) fn is_complete_from(&self, first: u64) -> bool {
         let follow = |at: Offset, next: &LogExtent| (next.first <= at).then_some(next.end);
-        let is_whole = |log: &Log| log.stretches.iter().try_fold(log.start, follow) == Some(log.end);
-        self.live.range(..first).next().is_none() && self.logs.values().all(is_whole)
+        let is_complete = |log: &Log| log.extents.iter().try_fold(log.start, follow) == Some(log.end);
+        self.live.range(..first).next().is_none() && self.logs.values().all(is_complete)
     }
 
     /// Returns whether the live data of each segment is the sum of its stretches.
     pub(super) fn adds_up(&self) -> bool {
-        let mut sums = SortedMap::<u64, Live>::new();
-        for (_, stretch) in self.all_stretches() {
-            let sum = sums.entry(stretch.segment).or_default();
-            sum.stretches += 1;
-            sum.bytes = sum.bytes.saturating_add(stretch.bytes);
+        let mut sums = SortedMap::<u64, LiveData>::new();
+        for (_, extent) in self.all_extents() {
+            let sum = sums.entry(extent.segment).or_default();
+            sum.extents += 1;
+            sum.bytes = sum.bytes.saturating_add(extent.bytes);
         }
         sums == self.live
     }
@@ -138,7 +138,7 @@ impl Index {
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
         let log = self.logs.get(&partition);
-        let last = log.and_then(|log| log.stretches.back());
+        let last = log.and_then(|log| log.extents.back());
         entry.first == log.map_or(Offset::default(), |log| log.end)
             && last.is_none_or(|last| last.epoch <= entry.epoch)
     }
@@ -155,32 +155,30 @@ impl Index {
     }
 
     /// Returns the parts of a log from the offset `from` on.
-    pub(super) fn stretches(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
-        let all = self.logs.get(&partition).map(|log| &log.stretches);
-        let place = all.map_or(0, |all| all.partition_point(|stretch| stretch.end <= from));
-        all.into_iter().flatten().skip(place).copied()
+    pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
+        let all = self.logs.get(&partition).map(|log| &log.extents);
+        let position = all.map_or(0, |all| all.partition_point(|extent| extent.end <= from));
+        all.into_iter().flatten().skip(position).copied()
     }
 
     /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its parts.
     pub(super) fn bytes_of(&self, partition: PartitionId) -> u64 {
-        let Some(Log { stretches, .. }) = self.logs.get(&partition) else { return 0 };
-        let sample = stretches.iter().step_by(stretches.len().div_ceil(SAMPLED_MAX).max(1));
+        let Some(Log { extents, .. }) = self.logs.get(&partition) else { return 0 };
+        let sample = extents.iter().step_by(extents.len().div_ceil(SAMPLED_MAX).max(1));
         let sampled = to_u64(sample.len()).max(1);
-        sample.map(|stretch| stretch.bytes).sum::<u64>() * to_u64(stretches.len()) / sampled
+        sample.map(|extent| extent.bytes).sum::<u64>() * to_u64(extents.len()) / sampled
     }
 
     /// Returns the parts of all logs.
-    pub(super) fn all_stretches(&self) -> impl Iterator<Item = (PartitionId, &LogExtent)> {
-        self.logs
-            .iter()
-            .flat_map(|(partition, log)| log.stretches.iter().map(|stretch| (*partition, stretch)))
+    pub(super) fn all_extents(&self) -> impl Iterator<Item = (PartitionId, &LogExtent)> {
+        self.logs.iter().flat_map(|(partition, log)| log.extents.iter().map(|extent| (*partition, extent)))
     }
 
     /// Applies a change of a log that was written.
-    pub(super) fn note(&mut self, found: &LocatedChange<'_>) {
-        match found {
+    pub(super) fn apply(&mut self, change: &LocatedChange<'_>) {
+        match change {
             LocatedChange::Appended(partition, entry) => self.append(*partition, entry),
-            LocatedChange::Moved(partition, entry) => self.place(*partition, entry),
+            LocatedChange::Moved(partition, entry) => self.relocate(*partition, entry),
             LocatedChange::Changed(partition, what) => self.change(*partition, what),
         }
     }
@@ -191,46 +189,46 @@ impl Index {
         let new = LogExtent::of(entry);
         let live = self.live.entry(new.segment).or_default();
         live.bytes += new.bytes;
-        match log.stretches.back_mut() {
+        match log.extents.back_mut() {
             Some(last) if last.continues_with(&new) => {
                 last.end = new.end;
                 last.bytes += new.bytes;
             }
             Some(_) | None => {
-                live.stretches += 1;
-                log.stretches.push_back(new);
+                live.extents += 1;
+                log.extents.push_back(new);
             }
         }
     }
 
     /// Records that a batch was moved to another segment.
-    fn place(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
+    fn relocate(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         let from = entry.first.max(log.start);
-        let place = log.stretches.partition_point(|stretch| stretch.end <= from);
+        let position = log.extents.partition_point(|extent| extent.end <= from);
         let new = LogExtent { first: from, ..LogExtent::of(entry) };
         // At a start, the earlier place of the batch may be in a segment that was released.
-        let is_known = log.stretches.get(place).is_some_and(|old| old.first <= from);
-        let old = is_known.then(|| log.stretches.remove(place)).flatten();
-        let old = old.inspect(|old| forget(&mut self.live, old)).unwrap_or(new);
+        let is_known = log.extents.get(position).is_some_and(|old| old.first <= from);
+        let old = is_known.then(|| log.extents.remove(position)).flatten();
+        let old = old.inspect(|old| subtract_live(&mut self.live, old)).unwrap_or(new);
         let before = old.between(old.first, from);
         // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
         let after = LogExtent {
             bytes: old.bytes.saturating_sub(before.bytes + new.bytes),
             ..old.between(new.end, old.end)
         };
-        let mut next = place;
+        let mut next = position;
         for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
             let joins = |last: &&mut LogExtent| last.continues_with(&part);
-            let last = next.checked_sub(1).and_then(|last| log.stretches.get_mut(last)).filter(joins);
+            let last = next.checked_sub(1).and_then(|last| log.extents.get_mut(last)).filter(joins);
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
             if let Some(last) = last {
                 last.end = part.end;
                 last.bytes += part.bytes;
             } else {
-                live.stretches += 1;
-                log.stretches.insert(next, part);
+                live.extents += 1;
+                log.extents.insert(next, part);
                 next += 1;
             }
         }
@@ -243,14 +241,14 @@ impl Index {
             What::Append(_) => {}
             What::Restart(start) => {
                 let before = logs.insert(partition, Log::new(*start));
-                for gone in before.iter().flat_map(|log| &log.stretches) {
-                    forget(live, gone);
+                for removed in before.iter().flat_map(|log| &log.extents) {
+                    subtract_live(live, removed);
                 }
             }
             What::Remove => {
                 let before = logs.remove(&partition);
-                for gone in before.iter().flat_map(|log| &log.stretches) {
-                    forget(live, gone);
+                for removed in before.iter().flat_map(|log| &log.extents) {
+                    subtract_live(live, removed);
                 }
             }
             What::Truncate(end) => {
@@ -284,7 +282,7 @@ impl Index {
 
     /// Returns the live bytes in the segments up to `last`, and in all segments.
     pub(super) fn live_bytes(&self, last: u64) -> (u64, u64) {
-        let bytes = |(_, live): (&u64, &Live)| live.bytes;
+        let bytes = |(_, live): (&u64, &LiveData)| live.bytes;
         let first: u64 = self.live.range(..=last).map(bytes).sum();
         (first, first + self.live.range(last + 1..).map(bytes).sum::<u64>())
     }
@@ -292,44 +290,44 @@ impl Index {
 
 impl Log {
     /// Removes the parts before the start and after the end of the log.
-    fn cut(&mut self, live: &mut SortedMap<u64, Live>) {
+    fn cut(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
         let end = self.end;
-        let is_outside = |stretch: &mut LogExtent| stretch.first < start || end < stretch.end;
-        while let Some(first) = self.stretches.pop_front_if(is_outside) {
-            forget(live, &first);
-            if let Some(left) = keep(live, first.between(start, end)) {
-                self.stretches.push_front(left);
+        let is_outside = |extent: &mut LogExtent| extent.first < start || end < extent.end;
+        while let Some(first) = self.extents.pop_front_if(is_outside) {
+            subtract_live(live, &first);
+            if let Some(remainder) = add_live(live, first.between(start, end)) {
+                self.extents.push_front(remainder);
                 break;
             }
         }
-        while let Some(last) = self.stretches.pop_back_if(is_outside) {
-            forget(live, &last);
-            if let Some(left) = keep(live, last.between(start, end)) {
-                self.stretches.push_back(left);
+        while let Some(last) = self.extents.pop_back_if(is_outside) {
+            subtract_live(live, &last);
+            if let Some(remainder) = add_live(live, last.between(start, end)) {
+                self.extents.push_back(remainder);
                 break;
             }
         }
     }
 }
 
-fn keep(live: &mut SortedMap<u64, Live>, left: LogExtent) -> Option<LogExtent> {
-    if left.is_empty() {
+fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option<LogExtent> {
+    if remainder.is_empty() {
         return None;
     }
-    let segment = live.entry(left.segment).or_default();
-    segment.stretches += 1;
-    segment.bytes += left.bytes;
-    Some(left)
+    let segment = live.entry(remainder.segment).or_default();
+    segment.extents += 1;
+    segment.bytes += remainder.bytes;
+    Some(remainder)
 }
 
 /// Subtracts a removed stretch from the live data of its segment.
-fn forget(live: &mut SortedMap<u64, Live>, gone: &LogExtent) {
-    let Some(segment) = live.get_mut(&gone.segment) else { return };
-    segment.stretches -= 1;
-    segment.bytes -= gone.bytes;
-    if segment.stretches == 0 {
-        live.remove(&gone.segment);
+fn subtract_live(live: &mut SortedMap<u64, LiveData>, removed: &LogExtent) {
+    let Some(segment) = live.get_mut(&removed.segment) else { return };
+    segment.extents -= 1;
+    segment.bytes -= removed.bytes;
+    if segment.extents == 0 {
+        live.remove(&removed.segment);
     }
 }
 
@@ -358,19 +356,19 @@ mod tests {
         index
     }
 
-    fn stretches(index: &Index) -> Vec<(u64, u64, u64)> {
-        let all = index.stretches(LOG, Offset::new(0));
+    fn extents(index: &Index) -> Vec<(u64, u64, u64)> {
+        let all = index.extents(LOG, Offset::new(0));
         all.map(|part| (part.first.value(), part.end.value(), part.segment)).collect()
     }
 
     #[test]
     fn index_keeps_one_range_per_log_and_segment() {
-        assert_eq!(stretches(&index()), [(0, 500, 1), (500, 1000, 2)]);
+        assert_eq!(extents(&index()), [(0, 500, 1), (500, 1000, 2)]);
     }
 
     #[test]
     fn index_with_a_wrong_total_does_not_add_up() {
-        let changes: [fn(&mut Live); 2] = [|live| live.stretches -= 1, |live| live.bytes -= 1];
+        let changes: [fn(&mut LiveData); 2] = [|live| live.extents -= 1, |live| live.bytes -= 1];
         for change in changes {
             let mut index = index();
             change(index.live.get_mut(&1).unwrap());
@@ -382,13 +380,13 @@ mod tests {
     fn moved_or_deleted_batches_do_not_pin_a_segment() {
         let mut index = index();
         index.change(LOG, &What::Trim(Offset::new(485)));
-        index.place(LOG, &batch(480, 3));
-        assert_eq!(stretches(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
-        index.place(LOG, &batch(490, 3));
+        index.relocate(LOG, &batch(480, 3));
+        assert_eq!(extents(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
+        index.relocate(LOG, &batch(490, 3));
         assert!(!index.is_in_use(1));
         assert!(index.adds_up());
         index.change(LOG, &What::Truncate(Offset::new(495)));
-        assert_eq!((stretches(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
+        assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
         index.change(LOG, &What::Remove);
         assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, (0, 0)));
     }

@@ -30,7 +30,7 @@ use crate::partition::log::{self, Entry, Logs, What};
 use crate::partition::replica::io::{Batch, Stamp};
 
 /// Partition of the change that holds a seal.
-const SEAL: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
+const SEAL_PARTITION: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
 /// Length of an encoded number whose highest bit is set, in bytes.
 const SEAL_BYTES: usize = 9;
 
@@ -40,7 +40,7 @@ pub(super) struct PayloadLocation {
     pub(super) segment: u64,
     pub(super) at: u64,
     pub(super) length: u32,
-    /// Known only to the [positions](super::heads) of a segment.
+    /// Known only to the [positions](super::positions) of a segment.
     pub(super) fingerprint: Fingerprint,
 }
 
@@ -79,22 +79,22 @@ pub(super) struct LogState {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LogRecord {
     partition: PartitionId,
-    what: LogOperation,
+    operation: LogOperation,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum LogOperation {
     /// Appends a batch.
-    Append(Head),
+    Append(BatchHeader),
     /// Moves a batch to this record from an earlier one.
-    Moved(Head),
+    Moved(BatchHeader),
     /// Any other change.
     Change(What),
 }
 
 /// A batch without its payload.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Head {
+struct BatchHeader {
     first: Offset,
     epoch: LeaderEpoch,
     count: u32,
@@ -103,15 +103,15 @@ struct Head {
     length: u32,
 }
 
-impl Head {
-    fn of<T>(entry: &Entry<T>) -> Head {
+impl BatchHeader {
+    fn of<T>(entry: &Entry<T>) -> BatchHeader {
         let Entry { first, epoch, count, stamp, time, length, .. } = *entry;
-        Head { first, epoch, count, stamp, time, length }
+        BatchHeader { first, epoch, count, stamp, time, length }
     }
 
-    fn entry(&self, place: PayloadLocation) -> Entry<PayloadLocation> {
-        let Head { first, epoch, count, stamp, time, length } = *self;
-        Entry { first, epoch, count, stamp, time, length, records: place }
+    fn entry(&self, location: PayloadLocation) -> Entry<PayloadLocation> {
+        let BatchHeader { first, epoch, count, stamp, time, length } = *self;
+        Entry { first, epoch, count, stamp, time, length, records: location }
     }
 }
 
@@ -124,12 +124,12 @@ pub(super) struct LogWrites {
 
 impl LogWrites {
     pub(super) fn of(changes: &[log::Change]) -> LogWrites {
-        let mut writing = LogWrites::default();
+        let mut log_writes = LogWrites::default();
         for change in changes {
-            let what = match &change.what {
+            let operation = match &change.what {
                 What::Append(batch) => {
-                    writing.payloads.push(batch.records.clone());
-                    LogOperation::Append(Head::of(&Entry::of(batch, ())))
+                    log_writes.payloads.push(batch.records.clone());
+                    LogOperation::Append(BatchHeader::of(&Entry::of(batch, ())))
                 }
                 other @ (What::Truncate(_)
                 | What::Trim(_)
@@ -137,25 +137,25 @@ impl LogWrites {
                 | What::Committed(_)
                 | What::Remove) => LogOperation::Change(other.clone()),
             };
-            writing.records.push(LogRecord { partition: change.partition, what });
+            log_writes.records.push(LogRecord { partition: change.partition, operation });
         }
-        writing
+        log_writes
     }
 
     /// Adds a batch that is copied from another segment.
     ///
     /// It must come before the changes of the write batch, because these may delete it.
-    pub(super) fn moved(&mut self, partition: PartitionId, batch: Batch) {
-        let what = LogOperation::Moved(Head::of(&Entry::of(&batch, ())));
-        self.records.push(LogRecord { partition, what });
+    pub(super) fn push_moved(&mut self, partition: PartitionId, batch: Batch) {
+        let operation = LogOperation::Moved(BatchHeader::of(&Entry::of(&batch, ())));
+        self.records.push(LogRecord { partition, operation });
         self.payloads.push(batch.records);
     }
 
     /// Ends the changes with the room for a seal, if they have payloads. Returns whether they have.
     pub(super) fn reserve_seal(&mut self) -> bool {
-        let what = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
+        let operation = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
         let has_payloads = !self.payloads.is_empty();
-        self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL, what }));
+        self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL_PARTITION, operation }));
         has_payloads
     }
 
@@ -165,7 +165,7 @@ impl LogWrites {
     }
 
     /// Appends the payloads to `buffer`.
-    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+    pub(super) fn copy_payloads_to(&self, buffer: &mut Vec<u8>) {
         for payload in &self.payloads {
             buffer.extend_from_slice(payload);
         }
@@ -190,7 +190,7 @@ pub(super) fn is_sealed(head: &[u8], serial: u64) -> bool {
 
 /// Returns whether these changes end with a seal, valid or not.
 pub(super) fn has_seal(records: &[LogRecord]) -> bool {
-    records.last().is_some_and(|last| last.partition == SEAL)
+    records.last().is_some_and(|last| last.partition == SEAL_PARTITION)
 }
 
 fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
@@ -199,7 +199,7 @@ fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
 
 /// Returns the length of the payloads that belong to these changes, in bytes.
 pub(super) fn payload_bytes(records: &[LogRecord]) -> u64 {
-    let length = |record: &LogRecord| match record.what {
+    let length = |record: &LogRecord| match record.operation {
         LogOperation::Append(head) | LogOperation::Moved(head) => u64::from(head.length),
         LogOperation::Change(_) => 0,
     };
@@ -230,27 +230,27 @@ impl LocatedChange<'_> {
 }
 
 /// Returns these changes with the locations of their payloads, which begin at `at` in `segment`.
-pub(super) fn found(
+pub(super) fn locate(
     records: &[LogRecord],
     segment: u64,
     mut at: u64,
 ) -> impl Iterator<Item = LocatedChange<'_>> {
-    let mut place = move |length: u32| {
-        let place = PayloadLocation::new(segment, at, length);
+    let mut location = move |length: u32| {
+        let location = PayloadLocation::new(segment, at, length);
         at += u64::from(length);
-        place
+        location
     };
-    let changes = records.iter().filter(|record| record.partition != SEAL);
-    changes.map(move |LogRecord { partition, what }| match what {
-        LogOperation::Append(head) => LocatedChange::Appended(*partition, head.entry(place(head.length))),
-        LogOperation::Moved(head) => LocatedChange::Moved(*partition, head.entry(place(head.length))),
+    let changes = records.iter().filter(|record| record.partition != SEAL_PARTITION);
+    changes.map(move |LogRecord { partition, operation: what }| match what {
+        LogOperation::Append(head) => LocatedChange::Appended(*partition, head.entry(location(head.length))),
+        LogOperation::Moved(head) => LocatedChange::Moved(*partition, head.entry(location(head.length))),
         LogOperation::Change(what) => LocatedChange::Changed(*partition, what),
     })
 }
 
 /// Applies a change to the logs.
-pub(super) fn replay(logs: &mut Logs<()>, found: &LocatedChange<'_>) {
-    match found {
+pub(super) fn replay(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
+    match change {
         LocatedChange::Appended(partition, entry) => logs.append(*partition, entry.with(())),
         LocatedChange::Moved(partition, entry) => {
             if let Some(log) = logs.get_mut(*partition) {
@@ -262,7 +262,7 @@ pub(super) fn replay(logs: &mut Logs<()>, found: &LocatedChange<'_>) {
 }
 
 /// Makes logs of these extents. Their batches are added later.
-pub(super) fn begin(states: &[LogState]) -> Logs<()> {
+pub(super) fn from_states(states: &[LogState]) -> Logs<()> {
     let mut logs = Logs::default();
     for LogState { partition, start, end, high_watermark } in states {
         logs.begin(*partition, *start, *end, *high_watermark);
@@ -271,8 +271,8 @@ pub(super) fn begin(states: &[LogState]) -> Logs<()> {
 }
 
 /// Returns whether one of these changes may delete batches.
-pub(super) fn delete(records: &[LogRecord]) -> bool {
-    let deletes = |record: &LogRecord| match &record.what {
+pub(super) fn may_delete_batches(records: &[LogRecord]) -> bool {
+    let deletes = |record: &LogRecord| match &record.operation {
         LogOperation::Append(_)
         | LogOperation::Moved(_)
         | LogOperation::Change(What::Append(_) | What::Committed(_)) => false,

@@ -48,12 +48,12 @@ mod folder;
 mod format;
 mod founding;
 mod gap;
-mod heads;
-mod heads_cache;
 mod holes;
 mod index;
 mod logs;
 mod mover;
+mod position_cache;
+mod positions;
 mod public;
 mod reading;
 mod record;
@@ -77,18 +77,18 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use self::checkpoint::Checkpoints;
-use self::current::{Current, Full, SegmentCompaction};
+use self::current::{CurrentSegment, FullSegment, Mover};
 use self::folder::{AnyFolder, File};
-use self::format::{Change, Mark, Record, State};
-use self::heads::Heads;
-use self::heads_cache::HeadsCache;
+use self::format::{Change, Record, SnapshotMetadata, State};
 use self::index::Index;
 use self::logs::{LogRecord, LogWrites};
-use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
-use self::recovery::{Scope, lost};
+use self::position_cache::PositionCache;
+use self::positions::BatchPositions;
+use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, Segment, record_bytes};
+use self::recovery::{Scope, lost_records_error};
 use self::scrub_ahead::ScrubAhead;
 use self::scrub_state::Scrub;
-use self::snapshots::{NamedSnapshots, SharedSnapshots, SnapshotFiles};
+use self::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
 use self::spares::{Preallocator, Spares};
 use super::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
@@ -114,11 +114,11 @@ const SHORT_RECORD_BYTES: usize = 4096;
 const INDEX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Prefixes of the names of all files of a segment log.
-const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
+const FILE_PREFIXES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
 pub(crate) fn is_of_store(name: &str) -> bool {
-    NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
+    FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 
 /// A [`SegmentStorage`] without the type of its directory, so that it is compiled only once.
@@ -128,30 +128,30 @@ struct SegmentLog {
     salt: u64,
     segment_bytes: u64,
     /// Segments before the current one, oldest first.
-    full: VecDeque<Full>,
+    full: VecDeque<FullSegment>,
     spares: Spares,
-    supply: Preallocator,
+    preallocator: Preallocator,
     checkpoints: Checkpoints,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
-    compacted_in: u64,
+    last_compaction_segment: u64,
     /// Whether the disk had no room for the last new file.
-    is_short: bool,
+    is_out_of_space: bool,
     /// Whether the log has reported a full disk, and has not found room since.
-    awaits_room: bool,
+    has_reported_full: bool,
     /// Whether the node measures the space, and so stops writing records by itself.
     is_measured: bool,
     /// Whether Raft entries may use the margin of the current segment, because the node rations it.
     is_margin_rationed: bool,
-    current: Current,
+    current: CurrentSegment,
     state: State,
     recovered: Option<Durable>,
     snapshots: SnapshotFiles,
-    named: SharedSnapshots,
+    snapshot_state: SharedSnapshots,
     /// Segments that contain each partition's log, and the positions of batches in the segments that were read
     /// last.
     index: Index,
-    heads_cache: HeadsCache,
-    mover: SegmentCompaction,
+    position_cache: PositionCache,
+    mover: Mover,
     scrub: Scrub,
     scrub_ahead: ScrubAhead,
     /// Open file of the full segment that was read last, with its number.
@@ -174,60 +174,62 @@ impl SegmentLog {
         scope: &Scope<'_>,
     ) -> Result<SegmentLog, StorageError> {
         let owner = record::owner_hash(owner);
-        let found = recovery::read(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
-        let mut replay = found.replay;
+        let recovered = recovery::read(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let mut replay = recovered.replay;
         let logs = replay.take_logs();
         let mut scrub = Scrub::default();
         for segment in replay.damaged_segments() {
-            scrub.suspect(segment);
+            scrub.mark_suspect(segment);
         }
-        let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
-        let named = Arc::new(Mutex::new(NamedSnapshots { current, ..NamedSnapshots::default() }));
-        let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());
+        let current = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
+        let snapshot_state = Arc::new(Mutex::new(SnapshotState { current, ..SnapshotState::default() }));
+        let snapshots =
+            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
         let snapshot = match &replay.state.snapshot {
-            Some(mark) => Some(snapshots.load("", mark.at, &mark.membership)?),
+            Some(metadata) => Some(snapshots.load("", metadata.at, &metadata.membership)?),
             None => None,
         };
         let State { boot, standing, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
         let mut storage = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
-            supply: Preallocator::new(folder.share()),
-            checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
+            preallocator: Preallocator::new(folder.share()),
+            checkpoints: Checkpoints::new(folder.share(), recovered.current.segment.number),
             folder,
             owner,
             salt,
             segment_bytes,
             full: replay.full,
-            spares: found.spares,
-            compacted_in: found.current.segment.number,
-            is_short: false,
-            awaits_room: false,
+            spares: recovered.spares,
+            last_compaction_segment: recovered.current.segment.number,
+            is_out_of_space: false,
+            has_reported_full: false,
             is_measured: false,
             is_margin_rationed: false,
-            current: found.current,
+            current: recovered.current,
             state: replay.state,
             recovered: None,
             snapshots,
-            named,
+            snapshot_state,
             index: replay.index,
-            heads_cache: HeadsCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
-            mover: SegmentCompaction::default(),
+            position_cache: PositionCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
+            mover: Mover::default(),
             scrub,
             reader: None,
             buffer: Vec::new(),
             is_confirmed: false,
             failed_reads: 0,
-            corrected_bits: found.corrected_bits,
+            corrected_bits: recovered.corrected_bits,
         };
-        storage.heads_cache.begin(storage.current.segment.number, found.heads);
-        let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
+        storage.position_cache.add_current(storage.current.segment.number, recovered.positions);
+        let missing = storage.missing_space().map_err(|error| storage.storage_error(&error))?;
         if missing.is_some() {
-            storage.snapshots.remove_obsolete().map_err(|error| storage.failed(&error))?;
+            storage.snapshots.remove_obsolete().map_err(|error| storage.storage_error(&error))?;
         }
-        let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
+        let lacks_snapshot =
+            storage.snapshots.has_disk_full_marker().map_err(|error| storage.storage_error(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
-        let mut logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
+        let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
         if missing.is_some() || lacks_snapshot {
             logs.room_for_entries = storage.room_for_entries();
         }
@@ -240,69 +242,77 @@ impl SegmentLog {
     }
 
     /// Writes a batch, with these changes of partition logs.
-    fn append_with(&mut self, batch: &WriteBatch, mut writing: LogWrites) -> io::Result<()> {
-        let mark = |snapshot: &crate::raft::Snapshot| Mark {
+    fn append_with(&mut self, batch: &WriteBatch, mut log_writes: LogWrites) -> io::Result<()> {
+        let metadata = |snapshot: &crate::raft::Snapshot| SnapshotMetadata {
             at: snapshot.at,
             membership: snapshot.membership.clone(),
         };
         if batch.logs.iter().any(log::Change::adds_records) {
-            self.make_room_for_records(batch)?;
+            self.ensure_space_for_records(batch)?;
         }
-        let is_emptied = self.move_some(&mut writing)?;
-        let has_seal = writing.reserve_seal();
+        let has_emptied_segment = self.move_next_batches(&mut log_writes)?;
+        let has_seal = log_writes.reserve_seal();
         let change = Change {
             boot: batch.boot,
             standing: batch.standing.clone(),
             hard_state: batch.hard_state,
-            snapshot: batch.snapshot.as_ref().map(mark),
-            compact: batch.compact.as_ref().map(mark),
+            snapshot: batch.snapshot.as_ref().map(metadata),
+            compact: batch.compact.as_ref().map(metadata),
             entries: Cow::Borrowed(&batch.entries),
-            logs: Cow::Borrowed(&writing.records),
+            logs: Cow::Borrowed(&log_writes.records),
         };
         let record = Record::Batch(change);
         self.encode(&record);
         let before_payloads = self.buffer.len();
-        writing.put(&mut self.buffer);
+        log_writes.copy_payloads_to(&mut self.buffer);
         let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !is_compacted {
             self.keep_margin()?;
         }
-        let is_begun = self.make_room(writing.payloads().len())?;
+        let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
         }
         let last = batch.entries.last().map_or(0, |entry| entry.at.index.value());
-        self.current.highest = self.current.highest.max(last);
+        self.current.highest_index = self.current.highest_index.max(last);
         let at = self.current.end + to_u64(before_payloads);
-        self.put_synced()?;
+        self.write_and_sync()?;
         self.is_confirmed = false;
         let segment = self.current.segment.number;
-        let mut payloads = writing.payloads().iter();
-        for found in logs::found(&writing.records, segment, at) {
-            self.index.note(&found);
-            if let Some((partition, entry)) = found.batch() {
-                self.heads_cache.note(partition, entry, payloads.next().expect("each batch has a payload"));
+        let mut payloads = log_writes.payloads().iter();
+        for change in logs::locate(&log_writes.records, segment, at) {
+            self.index.apply(&change);
+            if let Some((partition, entry)) = change.batch() {
+                self.position_cache.add_batch(
+                    partition,
+                    entry,
+                    payloads.next().expect("each batch has a payload"),
+                );
             }
         }
         if let Record::Batch(change) = &record {
-            self.state.note(change);
+            self.state.apply(change);
         }
         if is_compacted {
-            let place = self.state.snapshot.as_ref().map(|mark| mark.at);
-            lock(&self.named).current = place;
-            self.spares.note_needed(segment - self.compacted_in);
-            self.compacted_in = segment;
-            if self.awaits_room {
+            let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
+            lock(&self.snapshot_state).current = snapshot_position;
+            self.spares.record_demand(segment - self.last_compaction_segment);
+            self.last_compaction_segment = segment;
+            if self.has_reported_full {
                 self.snapshots.remove_obsolete()?;
             }
         }
-        if is_begun || is_emptied || is_compacted || logs::delete(&writing.records) {
+        if has_written_state
+            || has_emptied_segment
+            || is_compacted
+            || logs::may_delete_batches(&log_writes.records)
+        {
             self.free_segments()?;
         }
-        if is_begun && self.index.partitions().next().is_some() {
-            self.checkpoints.begin_if_due(self.owner, self.full.make_contiguous());
+        if has_written_state && self.index.partitions().next().is_some() {
+            self.checkpoints.start_if_due(self.owner, self.full.make_contiguous());
         }
-        self.stock_up();
+        self.preallocate_if_due();
         Ok(())
     }
 
@@ -310,38 +320,39 @@ impl SegmentLog {
     ///
     /// A separate sync is what latency monitors and fault injectors look for. So it is merged with the write only where a
     /// system call matters: in a series of short records.
-    fn put_synced(&mut self) -> io::Result<()> {
+    fn write_and_sync(&mut self) -> io::Result<()> {
         if self.is_confirmed || self.buffer.len() > SHORT_RECORD_BYTES {
-            self.current.put(&mut self.buffer)?;
+            self.current.write_record(&mut self.buffer)?;
             self.current.file.sync()?;
             return Ok(());
         }
-        self.current.put_with(&mut self.buffer, |file, at, bytes| self.folder.write_synced(file, at, bytes))
+        self.current
+            .write_record_with(&mut self.buffer, |file, at, bytes| self.folder.write_synced(file, at, bytes))
     }
 
     /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
     ///
     /// The state is missing if the segment was created just before a crash. It is made durable before the
     /// records after it. The record has this many `batches` of partitions. Returns whether a state was written.
-    fn make_room(&mut self, batches: usize) -> io::Result<bool> {
-        let is_bare = self.current.is_bare();
+    fn rotate_if_needed(&mut self, batches: usize) -> io::Result<bool> {
+        let lacks_state = self.current.lacks_state();
         let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         let has_holes = self.scrub.has_holes(self.current.segment.number);
-        let must_end =
-            !self.is_short && (has_holes || (self.displaces_trailer(needed, batches) && self.restock(0)?));
-        if !is_bare && !must_end && self.current.end + needed <= self.current.length {
+        let must_rotate = !self.is_out_of_space
+            && (has_holes || (self.displaces_trailer(needed, batches) && self.ensure_spares(0)?));
+        if !lacks_state && !must_rotate && self.current.end + needed <= self.current.length {
             return Ok(false);
         }
         let batch = core::mem::take(&mut self.buffer);
         self.state.logs = self.index.states();
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
-        let both = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        if is_bare {
+        let state_and_record_bytes = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        if lacks_state {
             // Even if the batch goes to the next segment, because a start takes an empty segment before another one for damage.
-            self.current.put_state(&mut self.buffer.clone())?;
+            self.current.write_state(&mut self.buffer.clone())?;
         }
-        if must_end || self.current.end + needed > self.current.length {
-            self.rotate(both)?;
+        if must_rotate || self.current.end + needed > self.current.length {
+            self.rotate(state_and_record_bytes)?;
         }
         self.buffer = batch;
         Ok(true)
@@ -351,19 +362,23 @@ impl SegmentLog {
     ///
     /// A trailer is not worth more than a quarter of the segment.
     fn displaces_trailer(&self, needed: u64, batches: usize) -> bool {
-        let Current { length, begin, end, .. } = self.current;
-        let heads = self.heads_cache.get(self.current.segment.number);
-        let trailer = to_u64(heads.map_or(0, |heads| heads.trailer_bytes(batches)));
-        begin < end && needed <= length / 4 && (end + needed..end + needed + trailer).contains(&length)
+        let CurrentSegment { length, records_start, end, .. } = self.current;
+        let positions = self.position_cache.get(self.current.segment.number);
+        let trailer = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batches)));
+        records_start < end
+            && needed <= length / 4
+            && (end + needed..end + needed + trailer).contains(&length)
     }
 
     /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no room.
     fn write_trailer(&mut self) -> io::Result<()> {
-        let full = self.current.fill();
-        let is_useful =
-            |heads: &&Heads| heads.trailer_bytes(0) > 0 && !heads.has_damage && heads.corrections.is_empty();
-        let heads = self.heads_cache.get(full.number).filter(is_useful);
-        let Some((at, bytes)) = heads.and_then(|heads| trailer::encode(heads, self.owner, &full)) else {
+        let full = self.current.as_full();
+        let is_useful = |positions: &&BatchPositions| {
+            positions.trailer_bytes(0) > 0 && !positions.has_damage && positions.corrections.is_empty()
+        };
+        let positions = self.position_cache.get(full.number).filter(is_useful);
+        let Some((at, bytes)) = positions.and_then(|positions| trailer::encode(positions, self.owner, &full))
+        else {
             return Ok(());
         };
         self.current.file.write(at, &bytes)?;
@@ -380,12 +395,12 @@ impl SegmentLog {
     fn rotate(&mut self, needed: u64) -> io::Result<()> {
         self.write_trailer()?;
         let segment = Segment { number: self.current.segment.number + 1, salt: self.salt, owner: self.owner };
-        let length = self.segment_bytes.max(HEADER_BYTES + needed);
+        let length = self.segment_bytes.max(SEGMENT_HEADER_BYTES + needed);
         let spare = self.spares.take(length).or_else(|| {
-            self.supply.wait();
+            self.preallocator.wait();
             self.spares.take(length)
         });
-        let next = Current::start(
+        let next = CurrentSegment::start(
             &*self.folder,
             segment,
             length,
@@ -393,14 +408,14 @@ impl SegmentLog {
             self.current.serial,
             self.current.checksum,
         )?;
-        let before = core::mem::replace(&mut self.current, next);
-        self.full.push_back(before.fill());
+        let previous = core::mem::replace(&mut self.current, next);
+        self.full.push_back(previous.as_full());
         self.is_margin_rationed = false;
-        self.heads_cache.begin(segment.number, Heads::default());
-        self.current.put_state(&mut self.buffer)
+        self.position_cache.add_current(segment.number, BatchPositions::default());
+        self.current.write_state(&mut self.buffer)
     }
 
-    fn failed(&self, error: &io::Error) -> StorageError {
+    fn storage_error(&self, error: &io::Error) -> StorageError {
         StorageError::Failed { place: self.folder.place(), reason: error.to_string() }
     }
 }
@@ -416,18 +431,18 @@ impl Record<'_> {
 
 impl State {
     /// Returns the last index that the snapshot replaces.
-    fn start(&self) -> u64 {
-        self.snapshot.as_ref().map_or(0, |mark| mark.at.index.value())
+    fn snapshot_index(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |metadata| metadata.at.index.value())
     }
 
-    fn note(&mut self, change: &Change<'_>) {
+    fn apply(&mut self, change: &Change<'_>) {
         self.boot = change.boot.unwrap_or(self.boot);
         self.hard_state = change.hard_state.unwrap_or(self.hard_state);
         if let Some(standing) = &change.standing {
             self.standing = standing.clone();
         }
-        for mark in change.snapshot.iter().chain(&change.compact) {
-            self.snapshot = Some(mark.clone());
+        for metadata in change.snapshot.iter().chain(&change.compact) {
+            self.snapshot = Some(metadata.clone());
         }
         if let Some(snapshot) = &change.snapshot {
             self.last = snapshot.at.index;
@@ -455,18 +470,18 @@ impl Storage for SegmentLog {
         if let Some(snapshot) = &batch.snapshot {
             self.snapshots.save_unless_saved(snapshot)?;
         }
-        self.append(batch).map_err(|error| self.failed(&error))
+        self.append(batch).map_err(|error| self.storage_error(&error))
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let outcome = self.read_batches(read);
-        if let (Err(_) | Ok(Err(_)), Some(stretch)) =
-            (&outcome, self.index.stretches(read.partition, read.from).next())
+        if let (Err(_) | Ok(Err(_)), Some(extent)) =
+            (&outcome, self.index.extents(read.partition, read.from).next())
         {
-            self.scrub.suspect(stretch.segment);
+            self.scrub.mark_suspect(extent.segment);
         }
-        let batches = outcome.map_err(|error| self.failed(&error))?;
-        batches.map_err(|offsets| lost(self.folder.place(), read.partition, offsets))
+        let batches = outcome.map_err(|error| self.storage_error(&error))?;
+        batches.map_err(|offsets| lost_records_error(self.folder.place(), read.partition, offsets))
     }
 
     fn read_all(
@@ -483,11 +498,11 @@ impl Storage for SegmentLog {
             Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
             Upkeep::Measure { logs } => self.measure(logs).map(UpkeepResult::Measured),
         };
-        result.map_err(|error| self.failed(&error))
+        result.map_err(|error| self.storage_error(&error))
     }
 
     fn regains_room(&mut self) -> bool {
-        self.has_room_again()
+        self.recheck_space()
     }
 
     fn verify_at_next_start(&mut self) {
@@ -501,15 +516,19 @@ impl Storage for SegmentLog {
     }
 
     fn tidy(&mut self) -> Result<bool, StorageError> {
-        self.tidy_some().map_err(|error| self.failed(&error))
+        self.reclaim_step().map_err(|error| self.storage_error(&error))
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        self.confirm_last().map_err(|error| self.failed(&error))
+        self.confirm_last().map_err(|error| self.storage_error(&error))
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
-        Some(Box::new(SnapshotFiles::new(self.folder.share(), Arc::clone(&self.named), self.spares.clone())))
+        Some(Box::new(SnapshotFiles::new(
+            self.folder.share(),
+            Arc::clone(&self.snapshot_state),
+            self.spares.clone(),
+        )))
     }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::SegmentLog;
-use super::current::SegmentCompaction;
+use super::current::Mover;
 use super::logs::LogWrites;
 use crate::base::id::Offset;
 use crate::base::primitives::{saturating_u32, to_usize};
@@ -17,49 +17,52 @@ use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 
 /// Number of bytes after which a write batch moves no further batches of records.
-const MOVED_AT_A_TIME: usize = 256 * 1024;
+const MOVED_BYTES_PER_WRITE: usize = 256 * 1024;
 
 impl SegmentLog {
-    pub(super) fn begin_to_empty(&mut self, segment: u64) {
+    pub(super) fn start_moving(&mut self, segment: u64) {
         // What an earlier scan could not read may be readable now.
-        self.heads_cache.remove(segment);
-        let left = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
-        self.mover = SegmentCompaction { segment, left, is_damaged: false };
+        self.position_cache.remove(segment);
+        let pending = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
+        self.mover = Mover { segment, pending, is_damaged: false };
     }
 
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
-    pub(super) fn move_some(&mut self, writing: &mut LogWrites) -> io::Result<bool> {
+    pub(super) fn move_next_batches(&mut self, log_writes: &mut LogWrites) -> io::Result<bool> {
         if !self.is_moving() {
             return Ok(false);
         }
         let mut moved = LogWrites::default();
         // A write that exceeds a segment needs a new file, for which a full disk has no room.
-        let mut bytes = MOVED_AT_A_TIME.min(to_usize(self.segment_bytes / 2));
+        let mut bytes = MOVED_BYTES_PER_WRITE.min(to_usize(self.segment_bytes / 2));
         while bytes > 0
-            && let Some((partition, mut from)) = self.mover.left.pop_front()
+            && let Some((partition, mut from)) = self.mover.pending.pop_front()
         {
-            let stretch =
-                self.index.stretches(partition, from).find(|stretch| stretch.segment == self.mover.segment);
-            let Some(stretch) = stretch else { continue };
-            let read = Read { partition, from: from.max(stretch.first), until: stretch.end, bytes };
+            let extent =
+                self.index.extents(partition, from).find(|extent| extent.segment == self.mover.segment);
+            let Some(extent) = extent else { continue };
+            let read = Read { partition, from: from.max(extent.first), until: extent.end, bytes };
             let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
                 let count = saturating_u32(lost.end.value() - lost.start.value());
                 let first = lost.start;
-                let epoch = stretch.epoch;
+                let epoch = extent.epoch;
                 let time = WallSeconds::UNKNOWN;
-                tracing::error!("{}", super::recovery::lost(self.folder.place(), partition, lost));
-                self.mover.is_damaged |= self.heads_cache.has_damage(stretch.segment);
+                tracing::error!(
+                    "{}",
+                    super::recovery::lost_records_error(self.folder.place(), partition, lost)
+                );
+                self.mover.is_damaged |= self.position_cache.has_damage(extent.segment);
                 vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
             });
             for batch in batches {
                 from = batch.end();
                 bytes = bytes.saturating_sub(batch.records.len());
-                moved.moved(partition, batch);
+                moved.push_moved(partition, batch);
             }
-            self.mover.left.push_front((partition, from));
+            self.mover.pending.push_front((partition, from));
         }
-        moved.append(core::mem::take(writing));
-        *writing = moved;
+        moved.append(core::mem::take(log_writes));
+        *log_writes = moved;
         Ok(self.mover.is_idle())
     }
 }

@@ -3,7 +3,7 @@
 use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
 
-use super::heads_cache::HeadsCache;
+use super::position_cache::PositionCache;
 use super::recovery::{Progress, Scope};
 use super::sweep::Survey;
 use super::{SEGMENT_BYTES, SegmentLog};
@@ -94,7 +94,7 @@ impl<F: Folder> SegmentStorage<F> {
     /// With a smaller cache, reads of old records scan segments more often.
     #[must_use]
     pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
-        self.log.heads_cache = HeadsCache::new(bytes);
+        self.log.position_cache = PositionCache::new(bytes);
         self
     }
 

@@ -5,11 +5,11 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::content::read_readable;
-use super::current::Full;
+use super::content::read_zeroing_lost;
+use super::current::FullSegment;
 use super::folder::AnyFile;
-use super::heads::Heads;
 use super::logs::{Fingerprint, PayloadLocation};
+use super::positions::BatchPositions;
 use super::spares::segment_name;
 use super::{SegmentLog, trailer};
 use crate::base::id::{Offset, PartitionId};
@@ -29,41 +29,42 @@ const TRAILERS_PER_READ: usize = 16;
 const FAILURES_PER_SCAN: u64 = 16;
 
 /// The batches that were read, or the offsets of records that the disk has lost.
-pub(super) type Outcome = Result<Vec<Batch>, Range<Offset>>;
+pub(super) type ReadOutcome = Result<Vec<Batch>, Range<Offset>>;
 
 impl SegmentLog {
     /// Reads batches, up to the first one that is damaged.
-    pub(super) fn read_batches(&mut self, read: &Read) -> io::Result<Outcome> {
-        let Some(stretch) = self.index.stretches(read.partition, read.from).next() else {
+    pub(super) fn read_batches(&mut self, read: &Read) -> io::Result<ReadOutcome> {
+        let Some(extent) = self.index.extents(read.partition, read.from).next() else {
             return Ok(Ok(Vec::new()));
         };
-        let read = Read { from: read.from.max(stretch.first), ..*read };
-        let was_cached = self.heads_cache.has(stretch.segment);
-        let mut batches = self.read_sound(&read)?;
+        let read = Read { from: read.from.max(extent.first), ..*read };
+        let was_cached = self.position_cache.contains(extent.segment);
+        let mut batches = self.read_intact(&read)?;
         if batches.is_empty() && was_cached {
             self.failed_reads += 1;
-            if !self.heads_cache.has_damage(stretch.segment)
+            if !self.position_cache.has_damage(extent.segment)
                 || self.failed_reads.is_multiple_of(FAILURES_PER_SCAN)
             {
-                self.heads_cache.remove(stretch.segment);
+                self.position_cache.remove(extent.segment);
             }
         }
-        if batches.is_empty() && !self.heads_cache.has(stretch.segment) {
+        if batches.is_empty() && !self.position_cache.contains(extent.segment) {
             // A scan finds out what is damaged, and corrects a flipped bit.
-            self.heads(stretch.segment)?;
-            batches = self.read_sound(&read)?;
+            self.positions(extent.segment)?;
+            batches = self.read_intact(&read)?;
         }
         if !batches.is_empty() {
             return Ok(Ok(batches));
         }
         metrics::counter!("rivven_damage_found_total").increment(1);
-        let heads = self.heads(stretch.segment)?;
-        let unsound = heads.find(read.partition, &stretch, read.from).first().map(Entry::end);
-        Ok(Err(read.from..unsound.unwrap_or_else(|| heads.end_of_gap(read.partition, &stretch, read.from))))
+        let positions = self.positions(extent.segment)?;
+        let damaged_end = positions.find(read.partition, &extent, read.from).first().map(Entry::end);
+        Ok(Err(read.from
+            ..damaged_end.unwrap_or_else(|| positions.end_of_gap(read.partition, &extent, read.from))))
     }
 
     /// Reads batches, up to the first one that is damaged. Does not look for the cause.
-    pub(super) fn read_sound(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
+    pub(super) fn read_intact(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
         let entries = self.select(read)?;
         let are_close = |before: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
             let gap = next.records.range().start.checked_sub(before.records.range().end);
@@ -71,9 +72,9 @@ impl SegmentLog {
             before.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
         };
         let mut batches = Vec::with_capacity(entries.len());
-        for close in entries.chunk_by(are_close) {
-            let mut payloads = self.read_payloads(close)?;
-            for entry in close {
+        for adjacent in entries.chunk_by(are_close) {
+            let mut payloads = self.read_payloads(adjacent)?;
+            for entry in adjacent {
                 let payload = payloads.split_to(entry.records.range().len());
                 if !records::is_sound(&payload) || Fingerprint::of(&payload) != entry.records.fingerprint {
                     return Ok(batches);
@@ -86,55 +87,57 @@ impl SegmentLog {
 
     /// Finds the batches of a read. Only the first segment is scanned for them, if that is necessary.
     fn select(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
-        let mut found = Vec::new();
+        let mut selected = Vec::new();
         let mut from = read.from;
-        let mut left = read.bytes;
+        let mut remaining_bytes = read.bytes;
         let mut trailers = 0;
         loop {
-            let Some(stretch) = self.index.stretches(read.partition, from).next() else { return Ok(found) };
-            let next = if self.heads_cache.has(stretch.segment) {
-                self.heads(stretch.segment)?.find(read.partition, &stretch, from)
+            let Some(extent) = self.index.extents(read.partition, from).next() else { return Ok(selected) };
+            let next = if self.position_cache.contains(extent.segment) {
+                self.positions(extent.segment)?.find(read.partition, &extent, from)
             } else if trailers < TRAILERS_PER_READ
-                && let Some(heads) = self.section(stretch.segment, read.partition)
+                && let Some(positions) = self.section(extent.segment, read.partition)
             {
                 trailers += 1;
-                heads.find(read.partition, &stretch, from)
-            } else if found.is_empty() {
-                self.heads(stretch.segment)?.find(read.partition, &stretch, from)
+                positions.find(read.partition, &extent, from)
+            } else if selected.is_empty() {
+                self.positions(extent.segment)?.find(read.partition, &extent, from)
             } else {
-                return Ok(found);
+                return Ok(selected);
             };
             if next.is_empty() {
-                return Ok(found);
+                return Ok(selected);
             }
             for entry in next {
                 let bytes = entry.records.range().len();
                 let fits = entry.end() <= read.until
-                    && bytes <= left
-                    && found.len() < Knob::BatchesPerRead.or(BATCHES_PER_READ);
-                if !fits && !found.is_empty() {
-                    return Ok(found);
+                    && bytes <= remaining_bytes
+                    && selected.len() < Knob::BatchesPerRead.or(BATCHES_PER_READ);
+                if !fits && !selected.is_empty() {
+                    return Ok(selected);
                 }
                 from = entry.end();
-                left = left.saturating_sub(bytes);
-                found.push(entry);
+                remaining_bytes = remaining_bytes.saturating_sub(bytes);
+                selected.push(entry);
             }
         }
     }
 
     /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
-    fn read_payloads(&mut self, close: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
-        let (first, last) = close.first().zip(close.last()).expect("a chunk is not empty");
+    fn read_payloads(&mut self, adjacent: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
+        let (first, last) = adjacent.first().zip(adjacent.last()).expect("a chunk is not empty");
         let PayloadLocation { segment, at, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(at)];
-        read_readable(self.file(segment)?, at, &mut bytes)?;
-        for (wrong, right) in self.heads_cache.get(segment).iter().flat_map(|heads| &heads.corrections) {
-            if let Some(byte) = wrong.checked_sub(at).and_then(|within| bytes.get_mut(to_usize(within))) {
-                *byte = *right;
+        read_zeroing_lost(self.file(segment)?, at, &mut bytes)?;
+        for (offset, corrected) in
+            self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
+        {
+            if let Some(byte) = offset.checked_sub(at).and_then(|within| bytes.get_mut(to_usize(within))) {
+                *byte = *corrected;
             }
         }
         let mut length = 0;
-        for payload in close.iter().map(|entry| entry.records.range()) {
+        for payload in adjacent.iter().map(|entry| entry.records.range()) {
             bytes.copy_within(payload.start - to_usize(at)..payload.end - to_usize(at), length);
             length += payload.len();
         }
@@ -154,29 +157,29 @@ impl SegmentLog {
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
-    fn section(&mut self, segment: u64, partition: PartitionId) -> Option<&Heads> {
+    fn section(&mut self, segment: u64, partition: PartitionId) -> Option<&BatchPositions> {
         if segment == self.current.segment.number || self.scrub.has_holes(segment) {
             return None;
         }
-        if self.heads_cache.section(segment, partition).is_none() {
+        if self.position_cache.section(segment, partition).is_none() {
             let full = self.segment(segment)?;
             let owner = self.owner;
-            let heads = trailer::read(self.file(segment).ok()?, owner, &full, partition)?;
-            self.heads_cache.add_section(segment, partition, heads);
+            let positions = trailer::read(self.file(segment).ok()?, owner, &full, partition)?;
+            self.position_cache.add_section(segment, partition, positions);
         }
-        self.heads_cache.section(segment, partition)
+        self.position_cache.section(segment, partition)
     }
 
     /// Returns the positions of all batches in a segment, and scans it if necessary.
-    fn heads(&mut self, segment: u64) -> io::Result<&Heads> {
-        let full = self.segment(segment).unwrap_or_else(|| self.current.fill());
-        self.heads_cache.look(&*self.folder, self.owner, &full)
+    fn positions(&mut self, segment: u64) -> io::Result<&BatchPositions> {
+        let full = self.segment(segment).unwrap_or_else(|| self.current.as_full());
+        self.position_cache.get_or_scan(&*self.folder, self.owner, &full)
     }
 
     /// Returns the description of a segment, unless it was released.
-    pub(super) fn segment(&self, number: u64) -> Option<Full> {
-        let place = self.full.partition_point(|full| full.number < number);
-        Some(self.full.get(place).copied().unwrap_or_else(|| self.current.fill()))
+    pub(super) fn segment(&self, number: u64) -> Option<FullSegment> {
+        let position = self.full.partition_point(|full| full.number < number);
+        Some(self.full.get(position).copied().unwrap_or_else(|| self.current.as_full()))
             .filter(|full| full.number == number)
     }
 }

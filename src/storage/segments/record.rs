@@ -24,7 +24,7 @@ const MAGIC: [u8; 8] = *b"rivvenlg";
 /// Format that this build writes and reads.
 pub(super) const FORMAT: u32 = 4;
 /// Offset of the first record, in bytes.
-pub(super) const HEADER_BYTES: u64 = 4096;
+pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// Place of the serial number and of the predecessor's checksum in a record's header.
@@ -51,12 +51,12 @@ pub(super) enum HeaderError {
 
 /// Header of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Header {
+pub(super) struct RecordHeader {
     pub(super) length: usize,
     pub(super) checksum: u32,
     pub(super) serial: u64,
-    pub(super) before: u32,
-    own: u32,
+    pub(super) previous_checksum: u32,
+    header_checksum: u32,
 }
 
 /// Returns a hash of the owner.
@@ -96,44 +96,44 @@ impl Segment {
     ///
     /// If the salt is damaged, too, the record's header yields one with the same effect on all checksums. Its body confirms that.
     pub(super) fn rebuild(bytes: &[u8], number: u64, owner: u64) -> Option<Segment> {
-        let record = bytes.get(to_usize(HEADER_BYTES)..)?;
-        let header = Header::decode(record)?;
+        let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
+        let header = RecordHeader::decode(record)?;
         let stored = u64_at(bytes, 24);
         let with = |flipped: u64| Segment { number, salt: stored ^ flipped, owner };
-        let checksum = |flipped| with(flipped).header_checksum(HEADER_BYTES, &header);
-        let segment = with(Solver::of(checksum).find(header.own ^ checksum(0)));
+        let checksum = |flipped| with(flipped).header_checksum(SEGMENT_HEADER_BYTES, &header);
+        let segment = with(CrcSolver::new(checksum).find(header.header_checksum ^ checksum(0)));
         segment
-            .holds(HEADER_BYTES, header, &record[RECORD_HEADER_BYTES..][..header.length])
+            .is_valid_body(SEGMENT_HEADER_BYTES, header, &record[RECORD_HEADER_BYTES..][..header.length])
             .then_some(segment)
     }
 
     /// Returns the checksum of a record at `offset`.
-    fn checksum(&self, offset: u64, serial: u64, before: u32, body: &[u8]) -> u32 {
-        crc32c_append(self.location_checksum(offset, serial, before), body)
+    fn checksum(&self, offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> u32 {
+        crc32c_append(self.location_checksum(offset, serial, previous_checksum), body)
     }
 
-    fn location_checksum(&self, offset: u64, serial: u64, before: u32) -> u32 {
-        let numbers = [self.number, self.salt, offset, serial, u64::from(before)];
+    fn location_checksum(&self, offset: u64, serial: u64, previous_checksum: u32) -> u32 {
+        let numbers = [self.number, self.salt, offset, serial, u64::from(previous_checksum)];
         crc32c(numbers.map(u64::to_le_bytes).as_flattened())
     }
 
     /// Returns the checksum of a record's header at `offset`.
-    fn header_checksum(&self, offset: u64, header: &Header) -> u32 {
+    fn header_checksum(&self, offset: u64, header: &RecordHeader) -> u32 {
         let length = to_u64(header.length);
-        let location_checksum = self.location_checksum(offset, header.serial, header.before);
+        let location_checksum = self.location_checksum(offset, header.serial, header.previous_checksum);
         crc32c_append(crc32c_append(location_checksum, &length.to_le_bytes()), &header.checksum.to_le_bytes())
     }
 
     /// Returns whether a record's header is valid at `offset`.
-    pub(super) fn begins(&self, offset: u64, header: Header) -> bool {
-        header.own == self.header_checksum(offset, &header)
+    pub(super) fn is_valid_header(&self, offset: u64, header: RecordHeader) -> bool {
+        header.header_checksum == self.header_checksum(offset, &header)
     }
 
     /// Completes a record whose body begins after [`RECORD_HEADER_BYTES`] in `record`.
     ///
     /// Fills in the header, adds the padding, and returns the checksum.
-    pub(super) fn seal(&self, offset: u64, serial: u64, before: u32, record: &mut Vec<u8>) -> u32 {
-        let header = self.header_of(offset, serial, before, &record[RECORD_HEADER_BYTES..]);
+    pub(super) fn seal(&self, offset: u64, serial: u64, previous_checksum: u32, record: &mut Vec<u8>) -> u32 {
+        let header = self.header_of(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
         record[..RECORD_HEADER_BYTES].copy_from_slice(&header.encode());
         let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
@@ -141,18 +141,25 @@ impl Segment {
     }
 
     /// Returns the header of a record with this body at `offset`.
-    pub(super) fn header_of(&self, offset: u64, serial: u64, before: u32, body: &[u8]) -> Header {
-        let checksum = self.checksum(offset, serial, before, body);
-        let header = Header { length: body.len(), checksum, serial, before, own: 0 };
-        Header { own: self.header_checksum(offset, &header), ..header }
+    pub(super) fn header_of(
+        &self,
+        offset: u64,
+        serial: u64,
+        previous_checksum: u32,
+        body: &[u8],
+    ) -> RecordHeader {
+        let checksum = self.checksum(offset, serial, previous_checksum, body);
+        let header =
+            RecordHeader { length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
+        RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
     }
 
     /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
     ///
     /// The difference that a bit makes to a CRC depends only on its distance from the end.
-    pub(super) fn flipped_bit(&self, offset: u64, header: Header, body: &[u8]) -> Option<usize> {
+    pub(super) fn flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
         const POLYNOMIAL: u32 = 0x82F6_3B78;
-        let wanted = header.checksum ^ self.checksum(offset, header.serial, header.before, body);
+        let wanted = header.checksum ^ self.checksum(offset, header.serial, header.previous_checksum, body);
         let mut difference = 1_u32;
         (0..body.len() * 8).rfind(|_| {
             difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
@@ -161,26 +168,33 @@ impl Segment {
     }
 
     /// Returns whether the body of a record is valid at `offset`.
-    pub(super) fn holds(&self, offset: u64, header: Header, body: &[u8]) -> bool {
-        header.checksum == self.checksum(offset, header.serial, header.before, body)
+    pub(super) fn is_valid_body(&self, offset: u64, header: RecordHeader, body: &[u8]) -> bool {
+        header.checksum == self.checksum(offset, header.serial, header.previous_checksum, body)
     }
 }
 
-impl Header {
+impl RecordHeader {
     /// Decodes a possible header of a record. Returns `None` if its length is impossible.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Header> {
-        Header::decode_any(bytes).filter(|it| it.length > 0 && it.length <= bytes.len() - RECORD_HEADER_BYTES)
+    pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
+        RecordHeader::decode_any(bytes)
+            .filter(|header| header.length > 0 && header.length <= bytes.len() - RECORD_HEADER_BYTES)
     }
 
     /// Decodes the fields of a header, which may be damaged.
-    pub(super) fn decode_any(bytes: &[u8]) -> Option<Header> {
+    pub(super) fn decode_any(bytes: &[u8]) -> Option<RecordHeader> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
         let length = usize::try_from(u32_at(bytes, 0)).ok()?;
         let checksum = u32_at(bytes, 4);
         let serial = u64_at(bytes, 8);
-        Some(Header { length, checksum, serial, before: u32_at(bytes, 16), own: u32_at(bytes, 20) })
+        Some(RecordHeader {
+            length,
+            checksum,
+            serial,
+            previous_checksum: u32_at(bytes, 16),
+            header_checksum: u32_at(bytes, 20),
+        })
     }
 
     pub(super) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
@@ -189,43 +203,44 @@ impl Header {
         bytes[0..4].copy_from_slice(&length.to_le_bytes());
         bytes[4..8].copy_from_slice(&self.checksum.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.serial.to_le_bytes());
-        bytes[16..20].copy_from_slice(&self.before.to_le_bytes());
-        bytes[20..24].copy_from_slice(&self.own.to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.previous_checksum.to_le_bytes());
+        bytes[20..24].copy_from_slice(&self.header_checksum.to_le_bytes());
         bytes
     }
 
     /// Returns whether one of the two checksums of a damaged header confirms this one.
-    pub(super) fn is_confirmed_by(&self, damaged: &Header) -> bool {
+    pub(super) fn is_confirmed_by(&self, damaged: &RecordHeader) -> bool {
         // With a body as long as the encoded length, the location cancels out of `own`. A stale record would match it.
-        self.checksum == damaged.checksum || (self.own == damaged.own && self.length != size_of::<u64>())
+        self.checksum == damaged.checksum
+            || (self.header_checksum == damaged.header_checksum && self.length != size_of::<u64>())
     }
 
     /// Returns whether a damaged header differs from this one only in the checksum of the record.
-    pub(super) fn differs_only_in_checksum(&self, damaged: &Header) -> bool {
-        *self == Header { checksum: self.checksum, ..*damaged }
+    pub(super) fn differs_only_in_checksum(&self, damaged: &RecordHeader) -> bool {
+        *self == RecordHeader { checksum: self.checksum, ..*damaged }
     }
 }
 
 /// Finds the 32 bits of a number that a checksum covers, from the difference that they make to it.
 ///
 /// A CRC is linear: each bit of its input always makes the same difference.
-struct Solver {
+struct CrcSolver {
     /// Differences, each with the bits that make it. No two have the same highest bit.
     differences: Vec<(u32, u64)>,
 }
 
-impl Solver {
-    fn of(checksum: impl Fn(u64) -> u32) -> Solver {
-        let mut solver = Solver { differences: Vec::new() };
+impl CrcSolver {
+    fn new(checksum: impl Fn(u64) -> u32) -> CrcSolver {
+        let mut solver = CrcSolver { differences: Vec::new() };
         for bit in (0..u32::BITS).map(|bit| 1 << bit) {
-            let new = solver.explain(checksum(bit) ^ checksum(0), bit);
+            let new = solver.reduce(checksum(bit) ^ checksum(0), bit);
             solver.differences.push(new);
         }
         solver
     }
 
     /// Removes all known differences from `difference`. Returns the rest, and adds the bits that make them to `number`.
-    fn explain(&self, mut difference: u32, mut number: u64) -> (u32, u64) {
+    fn reduce(&self, mut difference: u32, mut number: u64) -> (u32, u64) {
         let has_same_top = |difference: u32| {
             move |known: &&(u32, u64)| known.0.leading_zeros() == difference.leading_zeros()
         };
@@ -237,25 +252,26 @@ impl Solver {
     }
 
     fn find(&self, difference: u32) -> u64 {
-        self.explain(difference, 0).1
+        self.reduce(difference, 0).1
     }
 }
 
 /// Finds the offset for which a record was written, wherever it lies now.
-pub(super) struct Offsets<'a> {
+pub(super) struct OffsetFinder<'a> {
     segment: &'a Segment,
-    solver: Solver,
+    solver: CrcSolver,
 }
 
-impl Offsets<'_> {
-    pub(super) fn of(segment: &Segment) -> Offsets<'_> {
-        let any = Header { length: 0, checksum: 0, serial: 0, before: 0, own: 0 };
-        Offsets { segment, solver: Solver::of(|offset| segment.header_checksum(offset, &any)) }
+impl OffsetFinder<'_> {
+    pub(super) fn new(segment: &Segment) -> OffsetFinder<'_> {
+        let any =
+            RecordHeader { length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
+        OffsetFinder { segment, solver: CrcSolver::new(|offset| segment.header_checksum(offset, &any)) }
     }
 
     /// Returns the offset for which this header was written. For other bytes it is any number.
-    pub(super) fn find(&self, header: &Header) -> u64 {
-        self.solver.find(header.own ^ self.segment.header_checksum(0, header))
+    pub(super) fn find(&self, header: &RecordHeader) -> u64 {
+        self.solver.find(header.header_checksum ^ self.segment.header_checksum(0, header))
     }
 }
 
@@ -281,17 +297,17 @@ mod tests {
 
     const SEGMENT: Segment = Segment { number: 7, salt: 9, owner: 11 };
 
-    fn record(offset: u64, serial: u64, before: u32, body: &[u8]) -> Vec<u8> {
+    fn record(offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> Vec<u8> {
         let mut record = vec![0; RECORD_HEADER_BYTES];
         record.extend_from_slice(body);
-        SEGMENT.seal(offset, serial, before, &mut record);
+        SEGMENT.seal(offset, serial, previous_checksum, &mut record);
         record
     }
 
     fn holds(segment: Segment, offset: u64, record: &[u8]) -> bool {
-        let Some(header) = Header::decode(record) else { return false };
+        let Some(header) = RecordHeader::decode(record) else { return false };
         let body = &record[RECORD_HEADER_BYTES..][..header.length];
-        segment.begins(offset, header) && segment.holds(offset, header, body)
+        segment.is_valid_header(offset, header) && segment.is_valid_body(offset, header, body)
     }
 
     #[test]
@@ -305,9 +321,9 @@ mod tests {
 
     #[test]
     fn misplaced_record_reveals_its_original_offset() {
-        let offsets = Offsets::of(&SEGMENT);
+        let offsets = OffsetFinder::new(&SEGMENT);
         for offset in [4096, 4104, 70_000, 16 * 1024 * 1024 - 64, u64::from(u32::MAX) - 7] {
-            let header = Header::decode(&record(offset, 3, 5, b"body")).unwrap();
+            let header = RecordHeader::decode(&record(offset, 3, 5, b"body")).unwrap();
             assert_eq!(offsets.find(&header), offset);
         }
     }

@@ -3,7 +3,7 @@
 //! The data that recovery reads is not necessarily on disk. The previous process may have been killed between a write
 //! and its sync. After a failed sync, some Linux file systems also keep the pages in memory, mark them clean, and
 //! report success for the next sync. Everything that may exist only in the page cache is therefore [written
-//! again](settle) before anything depends on it. That means all directory entries and the last record, because each
+//! again](rewrite_and_sync) before anything depends on it. That means all directory entries and the last record, because each
 //! earlier record was synced before the next was written.
 //!
 //! After a failed sync, ext4 and XFS keep serving the new data until the pages are evicted, and Btrfs reverts to the
@@ -18,15 +18,15 @@
 use core::ops::Range;
 use std::io;
 
-use super::content::{Content, has_record_behind};
-use super::current::{Current, Full};
+use super::content::{LoadedSegment, has_later_record};
+use super::current::{CurrentSegment, FullSegment};
 use super::folder::{AnyFolder, File};
 use super::format::Record;
 use super::gap::{self, Gap};
-use super::heads::Heads;
-use super::heads_cache::scan_content;
-use super::record::{HEADER_BYTES, Segment, record_bytes};
-use super::replay::{Next, Replay, Replayed, change_entries};
+use super::position_cache::scan_content;
+use super::positions::BatchPositions;
+use super::record::{SEGMENT_HEADER_BYTES, Segment, record_bytes};
+use super::replay::{Replay, ReplayedSegment, Successor, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::base::id::{Offset, PartitionId};
@@ -55,9 +55,9 @@ pub(super) enum Scope<'a> {
 /// Content of a directory with a segment log.
 pub(super) struct RecoveredLog {
     pub(super) spares: Spares,
-    pub(super) current: Current,
+    pub(super) current: CurrentSegment,
     /// Positions of the batches in the current segment.
-    pub(super) heads: Heads,
+    pub(super) positions: BatchPositions,
     pub(super) replay: Replay,
     pub(super) corrected_bits: usize,
     /// Damage in records of partitions, with which the node continues.
@@ -80,7 +80,7 @@ pub(super) fn read(
     let replay_from = |checkpoint: bool| {
         let mut reader = Reader { folder, owner: first.owner, replay: Replay::default(), corrected_bits: 0 };
         match scope {
-            Scope::Everything => reader.replay.listed = Some(Logs::default()),
+            Scope::Everything => reader.replay.batch_list = Some(Logs::default()),
             Scope::SinceCheckpoint(_) if checkpoint => reader.resume(&numbers)?,
             Scope::SinceCheckpoint(_) => {}
         }
@@ -100,8 +100,8 @@ pub(super) fn read(
         Some(oldest) => *oldest > first.number && replay.serial == 0,
         None => names.iter().any(|name| is_of_log(name)),
     };
-    let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
-    if replay.state.start() < replay.before || is_emptied || is_partial || has_used_gap {
+    let is_partial = !replay.index.is_complete_from(numbers.first().copied().unwrap_or_default());
+    if replay.state.snapshot_index() < replay.snapshot_index_min || is_emptied || is_partial || has_used_gap {
         let reason = "a log file that is still needed is missing or damaged".to_owned();
         let record = "the first segment".to_owned();
         return Err(damage.unwrap_or(StorageError::Damaged { place, record, reason }));
@@ -118,35 +118,49 @@ pub(super) fn read(
     let serial = replay.serial;
     let checksum = replay.checksum;
     let current = match &last {
-        &Some((Content { segment, ref bytes, .. }, Replayed { full, latest })) => {
-            let Full { length, written, end, highest, .. } = full;
+        &Some((LoadedSegment { segment, ref bytes, .. }, ReplayedSegment { full, last_record_offset })) => {
+            let FullSegment { length, written_bytes: written, end, highest_index, .. } = full;
             let mut file = folder.open(&segment_name(segment.number)).map_err(failed)?;
-            match settle(folder, &mut file, latest, &bytes[..to_usize(end).min(bytes.len())]) {
+            match rewrite_and_sync(
+                folder,
+                &mut file,
+                last_record_offset,
+                &bytes[..to_usize(end).min(bytes.len())],
+            ) {
                 // A reader on a read-only file system changes nothing and acknowledges nothing.
                 Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
                 settled => settled.map_err(failed)?,
             }
-            Current { file, segment, length, begin: end - written, end, serial, checksum, highest }
+            CurrentSegment {
+                file,
+                segment,
+                length,
+                records_start: end - written,
+                end,
+                serial,
+                checksum,
+                highest_index,
+            }
         }
         None => {
-            let began = Current::start(folder, first, segment_bytes, None, serial, checksum);
+            let began = CurrentSegment::start(folder, first, segment_bytes, None, serial, checksum);
             began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
         }
     };
-    let heads = match last {
+    let positions = match last {
         Some((content, _)) if replay.index.is_in_use(current.segment.number) => {
             scan_content(content, current.end)
         }
-        Some(_) | None => Heads::default(),
+        Some(_) | None => BatchPositions::default(),
     };
-    Ok(RecoveredLog { spares, current, heads, replay, corrected_bits, damage })
+    Ok(RecoveredLog { spares, current, positions, replay, corrected_bits, damage })
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint. Returns whether a batch is still expected in one.
 fn note_gaps(replay: &mut Replay, names: &[String]) -> bool {
     let mut is_used = false;
     for full in replay.full.iter_mut().filter(|full| names.binary_search(&gap::name(full.number)).is_ok()) {
-        *full = Full::gap(full.number, full.highest);
+        *full = FullSegment::gap(full.number, full.highest_index);
         is_used |= replay.index.is_in_use(full.number);
     }
     is_used
@@ -158,8 +172,9 @@ fn remove_leftovers(folder: &dyn AnyFolder, names: &[String], replay: &Replay) -
         // A request that stays is void after this boot.
         let _ = folder.remove(request);
     }
-    let is_left = |full: &&Full| full.is_gap() && names.binary_search(&segment_name(full.number)).is_ok();
-    match replay.full.iter().filter(is_left).try_for_each(|full| gap::set_aside(folder, full.number)) {
+    let is_left =
+        |full: &&FullSegment| full.is_gap() && names.binary_search(&segment_name(full.number)).is_ok();
+    match replay.full.iter().filter(is_left).try_for_each(|full| gap::quarantine(folder, full.number)) {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
         renamed => renamed,
     }
@@ -167,8 +182,12 @@ fn remove_leftovers(folder: &dyn AnyFolder, names: &[String], replay: &Replay) -
 
 /// Describes the first damage in records of partitions that a replay has passed.
 fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
-    let lost =
-        || replay.lost().next().map(|(partition, offsets, _)| lost(place.to_owned(), partition, offsets));
+    let lost = || {
+        replay
+            .lost()
+            .next()
+            .map(|(partition, offsets, _)| lost_records_error(place.to_owned(), partition, offsets))
+    };
     replay.damaged.map(|(segment, offset)| damaged(place, segment, offset)).or_else(lost)
 }
 
@@ -184,16 +203,16 @@ impl Reader<'_> {
     /// Begins at the checkpoint, if there is one. It has no entries of Raft: they are read from the segments that have some.
     fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
-        for full in replay.full.iter().filter(|full| full.highest > replay.state.start()) {
+        for full in replay.full.iter().filter(|full| full.highest_index > replay.state.snapshot_index()) {
             let is_replaced = self.load_gap(full.number)?.is_some();
-            let read = match (!is_replaced).then(|| self.load_readable(full.number)) {
+            let read = match (!is_replaced).then(|| self.load_zeroing_lost(full.number)) {
                 Some(Ok(mut content)) => read_entries(&mut content, full.end, &mut replay.entries),
                 Some(Err(StorageError::Damaged { .. })) | None => Err(0),
                 Some(Err(error)) => return Err(error),
             };
             if read.is_err() {
                 // A snapshot after the checkpoint may have replaced these entries.
-                replay.before = replay.before.max(full.highest);
+                replay.snapshot_index_min = replay.snapshot_index_min.max(full.highest_index);
             }
             let damaged =
                 read.unwrap_or_else(Some).filter(|_| !is_replaced).map(|offset| (full.number, offset));
@@ -210,39 +229,42 @@ impl Reader<'_> {
         &mut self,
         numbers: &[u64],
         scope: &Scope<'_>,
-    ) -> Result<Option<(Content, Replayed)>, StorageError> {
+    ) -> Result<Option<(LoadedSegment, ReplayedSegment)>, StorageError> {
         let place = self.folder.place();
-        let mut last: Option<(Content, Replayed)> = None;
+        let mut last: Option<(LoadedSegment, ReplayedSegment)> = None;
         for (read, number) in numbers.iter().enumerate() {
             if let Some(gap) = self.load_gap(*number)? {
-                self.pass(*number, &gap, last.take().map(|(_, replayed)| replayed.full))?;
+                self.apply_gap(*number, &gap, last.take().map(|(_, replayed)| replayed.full))?;
                 continue;
             }
             // In the last two segments, zeros in place of a lost sector could look like the end of the log.
             let is_old = read + 2 < numbers.len() && matches!(scope, Scope::SinceCheckpoint(_));
-            let mut content = if is_old { self.load_readable(*number) } else { self.load(*number) }?;
+            let mut content = if is_old { self.load_zeroing_lost(*number) } else { self.load(*number) }?;
             let is_last = read + 1 == numbers.len();
             let replay = &mut self.replay;
-            if let Some((before, Replayed { full, .. })) = last.take() {
+            if let Some((before, ReplayedSegment { full, .. })) = last.take() {
                 replay.full.push_back(full);
                 let continues =
-                    content.record(HEADER_BYTES).is_some_and(|first| replay.continues_with(first));
+                    content.record(SEGMENT_HEADER_BYTES).is_some_and(|first| replay.continues_with(first));
                 if full.number + 1 != *number {
                     return Err(damaged(&place, full.number, full.end));
                 }
                 if !continues {
                     // The segment was created, but the node crashed before its first record. A recycled file has older ones.
-                    let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, replay.serial);
-                    if !is_unused || has_record_behind(&before, full.end, replay.serial) {
+                    let is_unused =
+                        is_last && !has_later_record(&content, SEGMENT_HEADER_BYTES, replay.serial);
+                    if !is_unused || has_later_record(&before, full.end, replay.serial) {
                         return Err(damaged(&place, full.number, full.end));
                     }
                 } else if is_last && read >= to_usize(checkpoint::INTERVAL_MIN) && replay.is_worth_saving() {
                     checkpoint::save(self.folder, replay);
                 }
             }
-            let next = || Next::after(self.folder, *number, self.owner);
-            let replayed = replay.run(&mut content, next).map_err(|error| error.at(&place, *number))?;
-            if has_record_behind(&content, replayed.full.end, replay.serial) {
+            let next = || Successor::after(self.folder, *number, self.owner);
+            let replayed = replay
+                .replay_segment(&mut content, next)
+                .map_err(|error| error.into_storage_error(&place, *number))?;
+            if has_later_record(&content, replayed.full.end, replay.serial) {
                 return Err(damaged(&place, *number, replayed.full.end));
             }
             self.corrected_bits += content.corrections.len();
@@ -262,44 +284,51 @@ impl Reader<'_> {
             full.iter().skip(1).map(|next| Some(next.number)).chain([last.filter(|_| *serial > 0)]);
         match full.iter().zip(successors).find(|(full, next)| full.is_gap() && *next != Some(full.number + 1))
         {
-            Some((gap, _)) => Err(damaged(&self.folder.place(), gap.number + 1, HEADER_BYTES)),
+            Some((gap, _)) => Err(damaged(&self.folder.place(), gap.number + 1, SEGMENT_HEADER_BYTES)),
             None => Ok(()),
         }
     }
 
     /// Passes a gap, which follows the segment `previous` if that was just replayed.
-    fn pass(&mut self, number: u64, gap: &Gap, previous: Option<Full>) -> Result<(), StorageError> {
+    fn apply_gap(
+        &mut self,
+        number: u64,
+        gap: &Gap,
+        previous: Option<FullSegment>,
+    ) -> Result<(), StorageError> {
         if let Some(full) = previous.filter(|full| (full.number + 1, full.end) != (number, gap.previous_end))
         {
             return Err(damaged(&self.folder.place(), full.number, full.end));
         }
         self.replay.full.extend(previous);
-        self.replay.pass(number, gap);
+        self.replay.apply_gap(number, gap);
         Ok(())
     }
 
     fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
-        Gap::load(self.folder, "", number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
+        Gap::load(self.folder, "", number, self.owner)
+            .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
-    fn load(&self, number: u64) -> Result<Content, StorageError> {
-        Content::load(self.folder, number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
+    fn load(&self, number: u64) -> Result<LoadedSegment, StorageError> {
+        LoadedSegment::load(self.folder, number, self.owner)
+            .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
-    fn load_readable(&self, number: u64) -> Result<Content, StorageError> {
-        Content::load_readable(self.folder, &segment_name(number), number, self.owner)
-            .map_err(|error| error.at(&self.folder.place(), number))
+    fn load_zeroing_lost(&self, number: u64) -> Result<LoadedSegment, StorageError> {
+        LoadedSegment::load_zeroing_lost(self.folder, &segment_name(number), number, self.owner)
+            .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 }
 
 /// Applies the records before `end` to the entries of Raft. Returns the offset of the first one that is unconfirmed.
 ///
 /// The error is the offset of a damaged record that may have changed entries.
-fn read_entries(content: &mut Content, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
-    let mut offset = HEADER_BYTES;
+fn read_entries(content: &mut LoadedSegment, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
+    let mut offset = SEGMENT_HEADER_BYTES;
     let mut passed = None;
     while offset < end {
-        let decoded = content.passable(offset).ok_or(offset)?;
+        let decoded = content.decode_confirmable(offset).ok_or(offset)?;
         match decoded.record {
             Record::Batch(change) if decoded.is_confirmed => change_entries(entries, change),
             Record::Batch(change) if change.changes_entries() => return Err(offset),
@@ -317,9 +346,14 @@ fn damaged(place: &str, segment: u64, end: u64) -> StorageError {
     StorageError::Damaged { place: place.to_owned(), record, reason }
 }
 
-/// Writes the last segment from `latest` on again, and syncs it and all file names.
-fn settle(folder: &dyn AnyFolder, file: &mut File, latest: u64, found: &[u8]) -> io::Result<()> {
-    file.write(latest, &found[to_usize(latest)..])?;
+/// Writes the last segment from `last_record_offset` on again, and syncs it and all file names.
+fn rewrite_and_sync(
+    folder: &dyn AnyFolder,
+    file: &mut File,
+    last_record_offset: u64,
+    found: &[u8],
+) -> io::Result<()> {
+    file.write(last_record_offset, &found[to_usize(last_record_offset)..])?;
     file.sync()?;
     folder.sync()?;
     folder.sync_name()
@@ -331,7 +365,7 @@ fn is_of_log(name: &str) -> bool {
 }
 
 /// Returns the error for records that the disk has lost.
-pub(super) fn lost(
+pub(super) fn lost_records_error(
     place: String,
     partition: PartitionId,
     Range { start, end }: Range<Offset>,

@@ -14,14 +14,14 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Decoded, Fault, first_record};
-use super::current::Full;
+use super::content::{DecodedRecord, LoadedSegment, SegmentError, first_record};
+use super::current::FullSegment;
 use super::folder::AnyFolder;
 use super::format::{Change, Record, State};
 use super::gap::Gap;
 use super::index::Index;
 use super::logs::{self, LocatedChange, LogState};
-use super::record::{HEADER_BYTES, Header, record_bytes};
+use super::record::{RecordHeader, SEGMENT_HEADER_BYTES, record_bytes};
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
 use crate::partition::upkeep::Ranges;
@@ -33,20 +33,20 @@ pub(super) struct Replay {
     pub(super) state: State,
     pub(super) index: Index,
     pub(super) summaries: Summaries,
-    pub(super) full: VecDeque<Full>,
+    pub(super) full: VecDeque<FullSegment>,
     /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
     pub(super) serial: u64,
     pub(super) checksum: u32,
     /// Bytes of partition records that were written after the last snapshot.
     pub(super) awaiting_snapshot: u64,
     /// Index that the snapshot must cover, because entries up to it were in released segments or in damaged records.
-    pub(super) before: u64,
+    pub(super) snapshot_index_min: u64,
     /// Entries after the snapshot.
     #[serde(skip)]
     pub(super) entries: Vec<Entry>,
     /// All batches, if they are to be listed.
     #[serde(skip)]
-    pub(super) listed: Option<Logs<()>>,
+    pub(super) batch_list: Option<Logs<()>>,
     /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
     lost: Ranges,
@@ -57,93 +57,101 @@ pub(super) struct Replay {
 
 /// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
-struct Skipped {
+struct SkippedRaftState {
     hard_state: bool,
     entries: bool,
     other: bool,
 }
 
 /// What follows a segment.
-pub(super) enum Next {
+pub(super) enum Successor {
     /// Another segment, which begins with this record.
-    Record(Box<Decoded>),
+    Record(Box<DecodedRecord>),
     Gap(Gap),
 }
 
-impl Next {
+impl Successor {
     /// Reads what follows the segment `number`, if that is valid.
-    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Next> {
+    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner: u64) -> Option<Successor> {
         match Gap::load(folder, "", number + 1, owner).ok()? {
-            Some(gap) => Some(Next::Gap(gap)),
-            None => first_record(folder, number + 1, owner).map(|first| Next::Record(Box::new(first))),
+            Some(gap) => Some(Successor::Gap(gap)),
+            None => first_record(folder, number + 1, owner).map(|first| Successor::Record(Box::new(first))),
         }
     }
 }
 
 /// A segment that was replayed.
-pub(super) struct Replayed {
-    pub(super) full: Full,
+pub(super) struct ReplayedSegment {
+    pub(super) full: FullSegment,
     /// Offset of its last record, or 0 if it has none.
-    pub(super) latest: u64,
+    pub(super) last_record_offset: u64,
 }
 
 impl Replay {
     /// Returns whether a record continues after the last replayed one.
-    pub(super) fn continues_with(&self, header: Header) -> bool {
-        (header.serial, header.before) == (self.serial + 1, self.checksum)
+    pub(super) fn continues_with(&self, header: RecordHeader) -> bool {
+        (header.serial, header.previous_checksum) == (self.serial + 1, self.checksum)
     }
 
-    /// Replays a segment up to the first offset without a record that continues it. `next` reads what follows it.
-    pub(super) fn run(
+    /// Replays a segment up to the first offset without a record that continues it. `successor` reads what follows it.
+    pub(super) fn replay_segment(
         &mut self,
-        content: &mut Content,
-        next: impl Fn() -> Option<Next>,
-    ) -> Result<Replayed, Fault> {
-        let mut begin = HEADER_BYTES;
-        let mut end = HEADER_BYTES;
-        let mut latest = 0;
-        let mut highest = 0;
-        let mut skipped = Skipped::default();
+        content: &mut LoadedSegment,
+        successor: impl Fn() -> Option<Successor>,
+    ) -> Result<ReplayedSegment, SegmentError> {
+        let mut records_start = SEGMENT_HEADER_BYTES;
+        let mut end = SEGMENT_HEADER_BYTES;
+        let mut last_record_offset = 0;
+        let mut highest_index = 0;
+        let mut skipped = SkippedRaftState::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
-            let valid = content.record(end).filter(|found| self.serial == 0 || self.continues_with(*found));
+            let valid = content.record(end).filter(|header| self.serial == 0 || self.continues_with(*header));
             let valid = valid.map(|header| content.decode(end, header)).transpose()?;
-            let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &next)) else { break };
+            let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &successor)) else {
+                break;
+            };
             let header = decoded.header;
-            latest = end;
+            last_record_offset = end;
             end += record_bytes(header.length);
             if !decoded.is_confirmed {
-                self.damaged.get_or_insert((content.segment.number, latest));
+                self.damaged.get_or_insert((content.segment.number, last_record_offset));
                 self.apply_damaged(&decoded, &mut skipped)?;
                 continue;
             }
             match &decoded.record {
-                Record::State(_) => begin = end,
+                Record::State(_) => records_start = end,
                 Record::Batch(_) if self.serial == 0 && header.serial > 1 => {
-                    return Err(Fault::Body("the records before its first record are missing".to_owned()));
+                    return Err(SegmentError::Body(
+                        "the records before its first record are missing".to_owned(),
+                    ));
                 }
                 Record::Batch(change) => {
-                    highest = highest.max(change.entries.last().map_or(0, |entry| entry.at.index.value()));
+                    highest_index =
+                        highest_index.max(change.entries.last().map_or(0, |entry| entry.at.index.value()));
                     skipped.hard_state &= change.hard_state.is_none();
                 }
             }
             self.apply(decoded);
         }
-        if skipped != Skipped::default() {
-            self.supersede(skipped, next())?;
+        if skipped != SkippedRaftState::default() {
+            self.supersede(skipped, successor())?;
         }
         let number = content.segment.number;
         let length = content.length();
-        Ok(Replayed { full: Full { number, length, written: end - begin, end, highest }, latest })
+        Ok(ReplayedSegment {
+            full: FullSegment { number, length, written_bytes: end - records_start, end, highest_index },
+            last_record_offset,
+        })
     }
 
     /// Passes a gap. The next segment supplies the state.
-    pub(super) fn pass(&mut self, number: u64, gap: &Gap) {
+    pub(super) fn apply_gap(&mut self, number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
             self.change_log(&LocatedChange::Changed(partition, &gap.change(partition)));
         }
         self.serial = 0;
-        self.full.push_back(Full::gap(number, gap.highest));
+        self.full.push_back(FullSegment::gap(number, gap.highest_index));
     }
 
     /// Returns the record at `offset` if it continues the log and has a damaged payload.
@@ -151,37 +159,41 @@ impl Replay {
     /// A torn write looks the same. Only a successor proves that the record was durable.
     fn damaged_record(
         &self,
-        content: &Content,
+        content: &LoadedSegment,
         offset: u64,
-        next: impl Fn() -> Option<Next>,
-    ) -> Option<Decoded> {
+        successor: impl Fn() -> Option<Successor>,
+    ) -> Option<DecodedRecord> {
         let decoded =
             content.with_damaged_payload(offset).filter(|found| self.continues_with(found.header))?;
-        let Header { length, serial, checksum, .. } = decoded.header;
-        let follows = |later: Header| (later.serial, later.before) == (serial + 1, checksum);
-        let proves = |next: Next| match next {
-            Next::Record(first) => follows(first.header),
-            Next::Gap(gap) => offset < gap.previous_end,
+        let RecordHeader { length, serial, checksum, .. } = decoded.header;
+        let follows = |later: RecordHeader| (later.serial, later.previous_checksum) == (serial + 1, checksum);
+        let proves = |successor: Successor| match successor {
+            Successor::Record(first) => follows(first.header),
+            Successor::Gap(gap) => offset < gap.previous_end,
         };
-        let was_durable =
-            content.header(offset + record_bytes(length)).is_some_and(follows) || next().is_some_and(proves);
+        let was_durable = content.header(offset + record_bytes(length)).is_some_and(follows)
+            || successor().is_some_and(proves);
         was_durable.then_some(decoded)
     }
 
     /// Applies what a record with a damaged payload changes in partition logs, and notes what else it contains.
-    fn apply_damaged(&mut self, decoded: &Decoded, skipped: &mut Skipped) -> Result<(), Fault> {
-        for found in decoded.changes() {
-            match &found {
+    fn apply_damaged(
+        &mut self,
+        decoded: &DecodedRecord,
+        skipped: &mut SkippedRaftState,
+    ) -> Result<(), SegmentError> {
+        for change in decoded.changes() {
+            match &change {
                 LocatedChange::Changed(_, What::Committed(_)) => {}
                 LocatedChange::Appended(partition, entry)
                     if !self.index.is_continued_by(*partition, entry) =>
                 {
-                    return Err(Fault::Body(
+                    return Err(SegmentError::Body(
                         "a damaged record does not continue the log of a partition".to_owned(),
                     ));
                 }
                 LocatedChange::Appended(..) | LocatedChange::Moved(..) | LocatedChange::Changed(..) => {
-                    self.change_log(&found)
+                    self.change_log(&change)
                 }
             }
         }
@@ -197,25 +209,31 @@ impl Replay {
     }
 
     /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
-    fn supersede(&mut self, skipped: Skipped, next: Option<Next>) -> Result<(), Fault> {
-        let record = match next {
-            Some(Next::Gap(_)) => return Ok(()),
-            Some(Next::Record(first)) if self.continues_with(first.header) => Some(first.record),
-            Some(Next::Record(_)) | None => None,
+    fn supersede(
+        &mut self,
+        skipped: SkippedRaftState,
+        successor: Option<Successor>,
+    ) -> Result<(), SegmentError> {
+        let record = match successor {
+            Some(Successor::Gap(_)) => return Ok(()),
+            Some(Successor::Record(first)) if self.continues_with(first.header) => Some(first.record),
+            Some(Successor::Record(_)) | None => None,
         };
         let Some(Record::State(state)) = record else {
-            return Err(Fault::Body("a damaged record contains Raft state that is still needed".to_owned()));
+            return Err(SegmentError::Body(
+                "a damaged record contains Raft state that is still needed".to_owned(),
+            ));
         };
         if skipped.entries {
-            self.before = self.before.max(state.last.value());
+            self.snapshot_index_min = self.snapshot_index_min.max(state.last.value());
         }
         Ok(())
     }
 
-    fn apply(&mut self, decoded: Decoded) {
-        for found in decoded.changes() {
-            self.change_log(&found);
-            match found.batch() {
+    fn apply(&mut self, decoded: DecodedRecord) {
+        for change in decoded.changes() {
+            self.change_log(&change);
+            match change.batch() {
                 Some((id, entry)) if decoded.has_lost(entry) => {
                     self.lost.insert(id, entry.first..entry.end())
                 }
@@ -227,7 +245,7 @@ impl Replay {
         match decoded.record {
             Record::State(state) => {
                 if self.serial == 0 {
-                    self.before = state.last.value();
+                    self.snapshot_index_min = state.last.value();
                     for log in &state.logs {
                         self.extend_log(*log);
                     }
@@ -237,14 +255,14 @@ impl Replay {
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
             Record::Batch(change) => {
-                self.state.note(&change);
+                self.state.apply(&change);
                 if change.snapshot.is_some() || change.compact.is_some() {
                     self.awaiting_snapshot = 0;
                 }
                 change_entries(&mut self.entries, change);
             }
         }
-        self.forget_compacted();
+        self.drop_compacted_entries();
         self.serial = decoded.header.serial;
         self.checksum = decoded.header.checksum;
     }
@@ -253,18 +271,18 @@ impl Replay {
     fn extend_log(&mut self, log: LogState) {
         let LogState { partition, start, end, high_watermark } = log;
         self.index.extend_to(log);
-        if let Some(listed) = &mut self.listed {
-            listed.extend_to(partition, start..end, high_watermark);
+        if let Some(batch_list) = &mut self.batch_list {
+            batch_list.extend_to(partition, start..end, high_watermark);
         }
         self.summaries.change(partition, &What::Trim(start));
     }
 
-    fn change_log(&mut self, found: &LocatedChange<'_>) {
-        self.index.note(found);
-        if let Some(listed) = &mut self.listed {
-            return logs::replay(listed, found);
+    fn change_log(&mut self, change: &LocatedChange<'_>) {
+        self.index.apply(change);
+        if let Some(batch_list) = &mut self.batch_list {
+            return logs::replay(batch_list, change);
         }
-        match found {
+        match change {
             LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
             LocatedChange::Moved(partition, entry) => {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
@@ -285,21 +303,22 @@ impl Replay {
         }
     }
 
-    fn forget_compacted(&mut self) {
-        let compacted = self.entries.partition_point(|entry| entry.at.index.value() <= self.state.start());
+    fn drop_compacted_entries(&mut self) {
+        let compacted =
+            self.entries.partition_point(|entry| entry.at.index.value() <= self.state.snapshot_index());
         self.entries.drain(..compacted);
     }
 
     /// Returns whether this has summaries of partition logs. Without any, a checkpoint saves no time.
     pub(super) fn is_worth_saving(&self) -> bool {
-        self.listed.is_none() && self.index.partitions().next().is_some()
+        self.batch_list.is_none() && self.index.partitions().next().is_some()
     }
 
     /// Returns the lost records that are still a part of their logs, each with its segment.
     pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Range<Offset>, u64)> {
         self.lost.iter_from(None).filter_map(|(partition, offsets)| {
-            let stretch = self.index.stretches(partition, offsets.start).next()?;
-            (stretch.first < offsets.end).then_some((partition, offsets, stretch.segment))
+            let extent = self.index.extents(partition, offsets.start).next()?;
+            (extent.first < offsets.end).then_some((partition, offsets, extent.segment))
         })
     }
 
@@ -310,8 +329,8 @@ impl Replay {
 
     /// Takes the logs, with all their batches or with summaries.
     pub(super) fn take_logs(&mut self) -> Logs<()> {
-        self.listed.take().unwrap_or_else(|| {
-            let logs = logs::begin(&self.index.states());
+        self.batch_list.take().unwrap_or_else(|| {
+            let logs = logs::from_states(&self.index.states());
             let summaries = core::mem::take(&mut self.summaries);
             let mut stored: Vec<Stored> = logs.stored();
             for log in stored.iter_mut() {

@@ -31,26 +31,26 @@ use std::io;
 
 use super::index::Index;
 use super::record::record_bytes;
-use super::spares::{Creation, FULL, RESERVE, is_full, segment_name};
+use super::spares::{Creation, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_full, segment_name};
 use super::{SegmentLog, gap};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;
 
 /// Number of segments of deleted data that are allowed before anything is moved.
-const SLACK: u64 = 2;
+const SLACK_SEGMENTS: u64 = 2;
 /// Fraction of the live data, as a divisor, that may be wasted on a full disk in addition to one segment.
 ///
 /// The more data is deleted, the less has to be moved to free a segment.
 const WASTE_SHARE: u64 = 16;
 /// Maximum number of segments that are released at a time, because the next write batch waits for it.
-const RELEASED_AT_A_TIME: usize = 8;
+const RELEASES_PER_STEP: usize = 8;
 /// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
 const MARGIN_SHARE: u64 = 16;
 /// Room for a record without any changes, in bytes. It takes less.
 const CONFIRMATION_BYTES: u64 = 64;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
-const RECORD_BYTES_MAX: usize = 128;
+const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
 
 impl SegmentLog {
     /// Releases old segments that a snapshot replaces and that contain no live batch of a partition.
@@ -58,19 +58,22 @@ impl SegmentLog {
     /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
     /// segments can be released.
     pub(super) fn free_segments(&mut self) -> io::Result<bool> {
-        let Some(start) = self.state.snapshot.as_ref().map(|mark| mark.at.index.value()) else {
+        let Some(snapshot_index) = self.state.snapshot.as_ref().map(|metadata| metadata.at.index.value())
+        else {
             return Ok(false);
         };
         self.replace_holes()?;
         let mut released = 0;
-        while let Some(first) = self.full.front().copied().filter(|first| first.highest <= start) {
+        while let Some(first) =
+            self.full.front().copied().filter(|first| first.highest_index <= snapshot_index)
+        {
             if self.index.is_in_use(first.number) {
-                if self.mover.is_idle() && self.usage(start).is_wasteful(&self.index) {
-                    self.begin_to_empty(first.number);
+                if self.mover.is_idle() && self.usage(snapshot_index).is_wasteful(&self.index) {
+                    self.start_moving(first.number);
                 }
                 break;
             }
-            if released == RELEASED_AT_A_TIME {
+            if released == RELEASES_PER_STEP {
                 self.folder.sync()?;
                 return Ok(true);
             }
@@ -84,7 +87,7 @@ impl SegmentLog {
             } else if first.length > self.segment_bytes {
                 self.folder.remove(&segment_name(first.number))?;
             } else {
-                self.spares.put_aside(&*self.folder, first.number, first.length)?;
+                self.spares.recycle(&*self.folder, first.number, first.length)?;
             }
             released += 1;
         }
@@ -96,38 +99,39 @@ impl SegmentLog {
 
     /// Drops what is kept in memory about a segment that is released.
     pub(super) fn forget_segment(&mut self, number: u64) {
-        self.heads_cache.remove(number);
+        self.position_cache.remove(number);
         self.scrub.forget(number);
         self.reader = self.reader.take().filter(|(open, _)| *open != number);
     }
 
-    /// Returns how the segments are used whose entries are all replaced by a snapshot at `start`.
-    fn usage(&self, start: u64) -> Usage {
-        let all = self.full.iter().take_while(|full| full.highest <= start);
-        let (last, written) = all.fold((0, 0), |(_, sum), full| (full.number, sum + full.written));
+    /// Returns how the segments are used whose entries are all replaced by a snapshot at `snapshot_index`.
+    fn usage(&self, snapshot_index: u64) -> Usage {
+        let all = self.full.iter().take_while(|full| full.highest_index <= snapshot_index);
+        let (last, written_bytes) =
+            all.fold((0, 0), |(_, sum), full| (full.number, sum + full.written_bytes));
         let pressure = match self.spares.count() {
-            0..RESERVE if self.is_short => Pressure::Severe,
-            _ if self.is_short => Pressure::High,
+            0..RESERVED_FILES_MAX if self.is_out_of_space => Pressure::Severe,
+            _ if self.is_out_of_space => Pressure::High,
             _ => Pressure::Low,
         };
-        Usage { last, written, segment_bytes: self.segment_bytes, pressure }
+        Usage { last, written_bytes, segment_bytes: self.segment_bytes, pressure }
     }
 
     /// Makes sure that the records of a batch leave the reserve of files untouched.
     ///
     /// If another program has taken the space since the node measured it, they may use one file of a complete reserve.
-    pub(super) fn make_room_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
+    pub(super) fn ensure_space_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
         let records = batch.logs.iter().map(|change| match &change.what {
-            What::Append(batch) => batch.records.len() + RECORD_BYTES_MAX,
+            What::Append(batch) => batch.records.len() + ITEM_OVERHEAD_BYTES_MAX,
             What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Committed(_) | What::Remove => {
-                RECORD_BYTES_MAX
+                ITEM_OVERHEAD_BYTES_MAX
             }
         });
-        let entries = batch.entries.iter().map(|entry| entry.length() + RECORD_BYTES_MAX);
+        let entries = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
         let needed = record_bytes(records.chain(entries).sum());
         if self.current.end + needed <= self.current.length
             || self.reclaim()?
-            || (self.is_measured && self.spares.count() >= RESERVE)
+            || (self.is_measured && self.spares.count() >= RESERVED_FILES_MAX)
         {
             return Ok(());
         }
@@ -137,33 +141,35 @@ impl SegmentLog {
 
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim(&mut self) -> io::Result<bool> {
-        while !self.restock(0)? {
+        while !self.ensure_spares(0)? {
             let before = self.spares.count();
             while self.spares.count() <= before {
-                if !self.tidy_some()? {
-                    return Ok(self.spares.count() > self.reserve());
+                if !self.reclaim_step()? {
+                    return Ok(self.spares.count() > self.reserved_files());
                 }
             }
         }
         Ok(true)
     }
 
-    /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVE`].
-    pub(super) fn reserve(&self) -> usize {
-        self.full.len().min(RESERVE)
+    /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVED_FILES_MAX`].
+    pub(super) fn reserved_files(&self) -> usize {
+        self.full.len().min(RESERVED_FILES_MAX)
     }
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
     pub(super) fn keep_margin(&mut self) -> io::Result<()> {
-        let left = self.left_in_segment().checked_sub(to_u64(self.buffer.len()));
-        if self.is_margin_rationed || left.is_none_or(|left| left >= self.margin()) {
+        let remaining_bytes = self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len()));
+        if self.is_margin_rationed
+            || remaining_bytes.is_none_or(|remaining_bytes| remaining_bytes >= self.margin())
+        {
             return Ok(());
         }
         if self.spares.count() == 0 {
-            self.restock(0)?;
+            self.ensure_spares(0)?;
         }
         match self.spares.count() {
-            0 => Err(io::Error::new(io::ErrorKind::StorageFull, FULL)),
+            0 => Err(io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_ADVICE)),
             _ => Ok(()),
         }
     }
@@ -173,9 +179,10 @@ impl SegmentLog {
         if self.mover.is_idle() {
             return false;
         }
-        let left = self.left_in_segment();
+        let remaining_bytes = self.remaining_segment_bytes();
         self.spares.count() > 0
-            || self.index.live_bytes_in(self.mover.segment) + self.margin().min(left / 2) <= left
+            || self.index.live_bytes_in(self.mover.segment) + self.margin().min(remaining_bytes / 2)
+                <= remaining_bytes
             || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
     }
 
@@ -183,113 +190,113 @@ impl SegmentLog {
         self.segment_bytes / MARGIN_SHARE
     }
 
-    pub(super) fn left_in_segment(&self) -> u64 {
+    pub(super) fn remaining_segment_bytes(&self) -> u64 {
         self.current.length.saturating_sub(self.current.end)
     }
 
     /// Returns whether batches of these lengths can be written without the reserve.
-    pub(super) fn has_room_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
-        let needed = record_bytes(lengths.map(|length| length + RECORD_BYTES_MAX).sum());
-        Ok(self.current.end + needed <= self.current.length || self.restock(0)?)
+    pub(super) fn has_space_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
+        let needed = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
+        Ok(self.current.end + needed <= self.current.length || self.ensure_spares(0)?)
     }
 
     /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
     ///
     /// Returns whether the disk had room for the files.
-    pub(super) fn restock(&mut self, more: usize) -> io::Result<bool> {
-        let kept = self.reserve() + more;
-        if self.spares.count() <= kept {
-            self.supply.wait();
+    pub(super) fn ensure_spares(&mut self, more: usize) -> io::Result<bool> {
+        let reserved = self.reserved_files() + more;
+        if self.spares.count() <= reserved {
+            self.preallocator.wait();
         }
-        while self.spares.count() <= kept {
+        while self.spares.count() <= reserved {
             let length = self.segment_bytes;
             let segment = self.current.segment.number;
-            match self.spares.make(&*self.folder, Creation::Now, length, segment) {
+            match self.spares.create(&*self.folder, Creation::Now, length, segment) {
                 Ok(()) => {}
                 Err(error) if is_full(&error) => {
-                    self.is_short = true;
+                    self.is_out_of_space = true;
                     return Ok(false);
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.is_short = false;
+        self.is_out_of_space = false;
         Ok(true)
     }
 
     /// Has the file of the next segment created as soon as half of this one is used.
-    pub(super) fn stock_up(&mut self) {
+    pub(super) fn preallocate_if_due(&mut self) {
         let segment = self.current.segment.number;
-        if self.supply.is_due(segment) && self.current.end > self.current.length / 2 {
-            let kept = self.reserve();
-            self.supply.begin(&self.spares, self.segment_bytes, segment, kept);
+        if self.preallocator.is_due(segment) && self.current.end > self.current.length / 2 {
+            let reserved = self.reserved_files();
+            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved);
         }
     }
 
     /// Returns how many bytes have to be deleted before there is room for records, or `None` if there is room.
     ///
     /// A log with only one segment has room until that is nearly full.
-    pub(super) fn missing_room(&mut self) -> io::Result<Option<u64>> {
-        let is_near_margin = self.left_in_segment() <= 2 * self.margin();
+    pub(super) fn missing_space(&mut self) -> io::Result<Option<u64>> {
+        let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin();
         if self.full.is_empty() && !is_near_margin {
             return Ok(None);
         }
-        let has_room = match self.restock(0) {
+        let has_space = match self.ensure_spares(0) {
             // A reader on a read-only file system writes nothing.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             made => made?,
         };
-        if has_room {
+        if has_space {
             return Ok(None);
         }
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
-        self.awaits_room = true;
+        self.has_reported_full = true;
         self.is_margin_rationed = is_near_margin;
-        let files = to_u64(RESERVE + 2 - self.spares.count().min(RESERVE));
+        let files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
-        Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
+        Ok(Some(usage.missing_bytes(&self.index) + files * self.segment_bytes))
     }
 
     /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
-        let usage = self.usage(self.state.start());
+        let usage = self.usage(self.state.snapshot_index());
         let (live, all) = self.index.live_bytes(usage.last);
-        usage.written.saturating_sub(live + all / WASTE_SHARE + self.segment_bytes)
+        usage.written_bytes.saturating_sub(live + all / WASTE_SHARE + self.segment_bytes)
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
-        let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.left_in_segment());
-        let kept =
+        let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
+        let reserved =
             if segments == 0 && self.is_margin_rationed { self.segment_bytes / 1024 } else { self.margin() };
-        Some(room.saturating_sub(kept))
+        Some(room.saturating_sub(reserved))
     }
 
     /// Checks whether a disk that was full has room for several segments now, or else for the last snapshot that failed.
     ///
     /// If all earlier segments are released, nothing more can be freed, and room for the next one is enough.
-    pub(super) fn has_room_again(&mut self) -> bool {
-        let has_room = if self.awaits_room {
-            self.restock(if self.full.is_empty() { 0 } else { RESERVE }).unwrap_or(false)
+    pub(super) fn recheck_space(&mut self) -> bool {
+        let has_space = if self.has_reported_full {
+            self.ensure_spares(if self.full.is_empty() { 0 } else { RESERVED_FILES_MAX }).unwrap_or(false)
         } else {
-            let reserve = to_u64(RESERVE) * self.segment_bytes;
+            let reserve = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
             let free = self.folder.free_bytes().and_then(|free| free.checked_sub(reserve));
-            lock(&self.named).lacking_bytes.take_if(|bytes| Some(*bytes) <= free).is_some()
+            lock(&self.snapshot_state).failed_snapshot_bytes.take_if(|bytes| Some(*bytes) <= free).is_some()
         };
-        if has_room {
-            self.awaits_room = false;
+        if has_space {
+            self.has_reported_full = false;
             self.is_margin_rationed = false;
             tracing::warn!("{} has room again", self.folder.place());
         }
-        has_room
+        has_space
     }
 
     /// Does a small part of the work that frees room. Returns whether there may be more to do.
-    pub(super) fn tidy_some(&mut self) -> io::Result<bool> {
+    pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
         // A bare segment gets its state before any earlier one is released.
-        if self.current.is_bare() || self.is_moving() {
+        if self.current.lacks_state() || self.is_moving() {
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
@@ -305,8 +312,8 @@ impl SegmentLog {
     /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
     /// return to the batch before. With a valid record behind it, the damage is found.
     pub(super) fn confirm_last(&mut self) -> io::Result<()> {
-        let has_room = self.current.end + CONFIRMATION_BYTES <= self.current.length;
-        if self.is_confirmed || !has_room || self.is_moving() {
+        let has_space = self.current.end + CONFIRMATION_BYTES <= self.current.length;
+        if self.is_confirmed || !has_space || self.is_moving() {
             return Ok(());
         }
         self.append(&WriteBatch::default())?;
@@ -320,7 +327,7 @@ impl SegmentLog {
 struct Usage {
     /// Number of the last of these segments, and the bytes that were written to all of them.
     last: u64,
-    written: u64,
+    written_bytes: u64,
     segment_bytes: u64,
     pressure: Pressure,
 }
@@ -339,22 +346,22 @@ enum Pressure {
 impl Usage {
     /// Returns whether these segments waste so much room that the live batches of the first one must be moved.
     ///
-    /// Normally, the deleted data must exceed all live data by more than [`SLACK`] segments. On a full disk, a
+    /// Normally, the deleted data must exceed all live data by more than [`SLACK_SEGMENTS`] segments. On a full disk, a
     /// small fraction of the live data and one segment are enough. If the reserve is being used up, one segment
     /// is enough.
     fn is_wasteful(&self, index: &Index) -> bool {
-        self.missing(index) == 0
+        self.missing_bytes(index) == 0
     }
 
     /// Returns how many more bytes have to be deleted until that is the case.
-    fn missing(&self, index: &Index) -> u64 {
+    fn missing_bytes(&self, index: &Index) -> u64 {
         let (live, all) = index.live_bytes(self.last);
         let (share, segments) = match self.pressure {
-            Pressure::Low => (all, SLACK),
+            Pressure::Low => (all, SLACK_SEGMENTS),
             Pressure::High => (all / WASTE_SHARE, 1),
             Pressure::Severe => (0, 1),
         };
-        let deleted = self.written.saturating_sub(live);
+        let deleted = self.written_bytes.saturating_sub(live);
         (share + segments * self.segment_bytes + 1).saturating_sub(deleted)
     }
 }

@@ -1,6 +1,6 @@
 //! Salvage: reads the intact parts of a damaged log, without changing it.
 
-use super::content::{Content, Decoded, Fault, read_readable};
+use super::content::{DecodedRecord, LoadedSegment, SegmentError, read_zeroing_lost};
 use super::format::{Record, State};
 use super::gap::Gap;
 use super::logs::{LocatedChange, PayloadLocation};
@@ -60,11 +60,11 @@ impl<F: Folder> Salvage<F> {
         let mut has_records = false;
         for number in segment_numbers(&names) {
             if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
-                salvage.pass(&gap);
+                salvage.apply_gap(&gap);
                 continue;
             }
             let name = salvage.file_name(number);
-            match Content::load_readable(&salvage.folder, &name, number, owner_hash(owner)) {
+            match LoadedSegment::load_zeroing_lost(&salvage.folder, &name, number, owner_hash(owner)) {
                 Ok(mut content) => {
                     content.scan(content.length(), |decoded, _| salvage.apply(decoded));
                     has_records |= salvage.serial.is_some();
@@ -72,12 +72,14 @@ impl<F: Folder> Salvage<F> {
                         .corrections
                         .extend(content.corrections.iter().map(|(at, byte)| ((number, *at), *byte)));
                 }
-                Err(Fault::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+                Err(SegmentError::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
-                Err(fault @ (Fault::System(_) | Fault::Owner)) => return Err(fault.at(&place, number)),
-                Err(fault @ (Fault::Header(_) | Fault::Body(_))) => {
-                    tracing::warn!("{}", fault.at(&place, number))
+                Err(fault @ (SegmentError::System(_) | SegmentError::Owner)) => {
+                    return Err(fault.into_storage_error(&place, number));
+                }
+                Err(fault @ (SegmentError::Header(_) | SegmentError::Body(_))) => {
+                    tracing::warn!("{}", fault.into_storage_error(&place, number))
                 }
             }
         }
@@ -102,20 +104,20 @@ impl<F: Folder> Salvage<F> {
         self.logs.map(|_| ()).without_tombstones()
     }
 
-    fn pass(&mut self, gap: &Gap) {
+    fn apply_gap(&mut self, gap: &Gap) {
         for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
             self.logs.change(partition, &gap.change(partition));
         }
         self.serial = None;
     }
 
-    fn apply(&mut self, decoded: Decoded) {
+    fn apply(&mut self, decoded: DecodedRecord) {
         let serial = decoded.header.serial;
         self.lost_writes += self.serial.replace(serial).map_or(0, |last| serial.saturating_sub(last + 1));
         self.lost_writes += u64::from(!decoded.damaged.is_empty());
-        for found in decoded.changes() {
-            let is_lost = found.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
-            self.change_log(found, is_lost);
+        for change in decoded.changes() {
+            let is_lost = change.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
+            self.change_log(change, is_lost);
         }
         match decoded.record {
             Record::State(state) => {
@@ -126,16 +128,17 @@ impl<F: Folder> Salvage<F> {
                 self.state = state.into_owned();
             }
             Record::Batch(change) => {
-                self.state.note(&change);
+                self.state.apply(&change);
                 change_entries(&mut self.entries, change);
             }
         }
-        let compacted = self.entries.partition_point(|entry| entry.at.index.value() <= self.state.start());
+        let compacted =
+            self.entries.partition_point(|entry| entry.at.index.value() <= self.state.snapshot_index());
         self.entries.drain(..compacted);
     }
 
-    fn change_log(&mut self, found: LocatedChange<'_>, is_lost: bool) {
-        match found {
+    fn change_log(&mut self, change: LocatedChange<'_>, is_lost: bool) {
+        match change {
             LocatedChange::Appended(partition, entry) => {
                 // The record that has truncated the log may be lost.
                 self.logs.change(partition, &What::Truncate(entry.first));
@@ -175,13 +178,19 @@ impl<F: Folder> Salvage<F> {
         let PayloadLocation { segment, at, length, .. } = entry.records;
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
-        file.and_then(|file| read_readable(&file, at, &mut bytes))
+        file.and_then(|file| read_zeroing_lost(&file, at, &mut bytes))
             .map_err(|error| failed(&self.folder, &error))?;
-        for ((_, wrong), right) in self.corrections.range((segment, at)..(segment, at + u64::from(length))) {
-            bytes[to_usize(wrong - at)] = *right;
+        for ((_, offset), corrected) in
+            self.corrections.range((segment, at)..(segment, at + u64::from(length)))
+        {
+            bytes[to_usize(offset - at)] = *corrected;
         }
         if !records::is_sound(&bytes) {
-            return Err(super::recovery::lost(self.folder.place(), partition, entry.first..entry.end()));
+            return Err(super::recovery::lost_records_error(
+                self.folder.place(),
+                partition,
+                entry.first..entry.end(),
+            ));
         }
         Ok(entry.batch(bytes.into()))
     }
@@ -190,7 +199,7 @@ impl<F: Folder> Salvage<F> {
         format!("{}{}", self.prefix, segment_name(segment))
     }
 
-    fn refusal(&self) -> StorageError {
+    fn read_only_error(&self) -> StorageError {
         StorageError::Failed { place: self.folder.place(), reason: "a salvaged log is read-only".to_owned() }
     }
 }
@@ -200,9 +209,10 @@ impl<F: Folder> Storage for Salvage<F> {
         let files =
             SnapshotFiles::new(Box::new(self.folder.share()), SharedSnapshots::default(), Spares::default());
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
-        let snapshot =
-            snapshot.map(|mark| files.load(&self.prefix, mark.at, &mark.membership)).transpose()?;
-        let numbered = self.entries.iter().zip(self.state.start() + 1..);
+        let snapshot = snapshot
+            .map(|metadata| files.load(&self.prefix, metadata.at, &metadata.membership))
+            .transpose()?;
+        let numbered = self.entries.iter().zip(self.state.snapshot_index() + 1..);
         let consecutive = numbered.take_while(|(entry, index)| entry.at.index.value() == *index);
         let entries: Vec<Entry> = consecutive.map(|(entry, _)| entry.clone()).collect();
         if let Some(first) = snapshot.as_ref().map(|snapshot| snapshot.at) {
@@ -219,10 +229,10 @@ impl<F: Folder> Storage for Salvage<F> {
     }
 
     fn write(&mut self, _batch: &WriteBatch) -> Result<(), StorageError> {
-        Err(self.refusal())
+        Err(self.read_only_error())
     }
 
     fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
-        Err(self.refusal())
+        Err(self.read_only_error())
     }
 }

@@ -15,10 +15,10 @@ use core::ops::Range;
 use std::io;
 
 use super::SegmentLog;
-use super::current::Full;
-use super::heads::Heads;
-use super::heads_cache::scan;
+use super::current::FullSegment;
 use super::logs::LogWrites;
+use super::position_cache::scan;
+use super::positions::BatchPositions;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
@@ -33,12 +33,12 @@ const DAMAGED_MAX: usize = 4096;
 impl SegmentLog {
     /// Verifies the next segment. The error is that of a write.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
-        let mut found = Scrubbed::default();
-        let number = self.scrub.suspects.pop_first().or_else(|| {
-            let next = self.next_of_pass();
+        let mut result = Scrubbed::default();
+        let number = self.scrub.suspect_queue.pop_first().or_else(|| {
+            let next = self.next_in_pass();
             let check = self.scrub.snapshot.take();
-            self.scrub.snapshot = check.and_then(|check| self.snapshots.continue_check(check, &mut found));
-            found.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
+            self.scrub.snapshot = check.and_then(|check| self.snapshots.continue_check(check, &mut result));
+            result.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
             next
         });
         let segment = number.and_then(|number| self.segment(number));
@@ -46,42 +46,42 @@ impl SegmentLog {
         let is_intact = number.is_some_and(|number| {
             self.scrub_ahead.finds_intact(number) && !self.scrub.suspected.contains(&number)
         });
-        if let Some(gap) = segment.filter(Full::is_gap) {
+        if let Some(gap) = segment.filter(FullSegment::is_gap) {
             self.verify_gap(gap.number)?;
         } else if let Some(full) = segment.filter(|_| is_intact) {
-            found.bytes += full.length;
+            result.bytes += full.length;
         } else if let Some(full) = segment {
-            found.bytes += full.length;
+            result.bytes += full.length;
             match scan(&*self.folder, self.owner, &full) {
-                Ok(heads) => found.damaged = self.examine(&full, &heads)?,
+                Ok(positions) => result.damaged = self.handle_scan(&full, &positions)?,
                 Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(full.number)),
             }
         }
         if self.scrub.has_holes(self.current.segment.number) {
             // Any write begins a new segment now.
-            if self.restock(0)? {
+            if self.ensure_spares(0)? {
                 self.append(&WriteBatch::default())?;
             }
         }
         self.replace_holes()?;
-        let left = self.scrub.pass.iter().filter_map(|number| self.segment(*number));
-        found.remaining_bytes += left.map(|full| full.length).sum::<u64>();
-        found.has_suspects = !self.scrub.suspects.is_empty();
-        found.wants_snapshot =
+        let remaining = self.scrub.pass.iter().filter_map(|number| self.segment(*number));
+        result.remaining_bytes += remaining.map(|full| full.length).sum::<u64>();
+        result.has_suspects = !self.scrub.suspect_queue.is_empty();
+        result.wants_snapshot =
             self.scrub.holes.keys().next_back().is_some_and(|last| self.needs_snapshot(*last));
         self.verify_ahead();
-        Ok(found)
+        Ok(result)
     }
 
     /// Starts to verify the segment of the next step, unless it can still change.
     fn verify_ahead(&mut self) {
         let next = self.scrub.pass.front().filter(|number| **number < self.current.segment.number);
         if let Some(full) = next.and_then(|number| self.segment(*number)).filter(|full| !full.is_gap()) {
-            self.scrub_ahead.begin(self.owner, full);
+            self.scrub_ahead.start(self.owner, full);
         }
     }
 
-    fn next_of_pass(&mut self) -> Option<u64> {
+    fn next_in_pass(&mut self) -> Option<u64> {
         if self.scrub.pass.is_empty() && self.scrub.snapshot.is_none() {
             let last = self.current.segment.number;
             let scrub = &mut self.scrub;
@@ -95,63 +95,67 @@ impl SegmentLog {
     }
 
     /// Acts on what a scan has found. Returns the live records that are lost.
-    fn examine(&mut self, full: &Full, heads: &Heads) -> io::Result<Vec<(PartitionId, Range<Offset>)>> {
+    fn handle_scan(
+        &mut self,
+        full: &FullSegment,
+        positions: &BatchPositions,
+    ) -> io::Result<Vec<(PartitionId, Range<Offset>)>> {
         let name = segment_name(full.number);
-        if !heads.corrections.is_empty() && !heads.has_holes {
+        if !positions.corrections.is_empty() && !positions.has_holes {
             let mut file = self.folder.open(&name)?;
-            heads.corrections.iter().try_for_each(|(at, byte)| file.write(*at, &[*byte]))?;
+            positions.corrections.iter().try_for_each(|(at, byte)| file.write(*at, &[*byte]))?;
             file.sync()?;
         }
-        if !heads.has_damage && !heads.has_placeholders {
+        if !positions.has_damage && !positions.has_placeholders {
             return Ok(Vec::new());
         }
-        let stretches = self.index.all_stretches().filter(|(_, stretch)| stretch.segment == full.number);
-        let lost = stretches.flat_map(|(partition, stretch)| {
-            heads.lost(partition, stretch).into_iter().map(move |offsets| (partition, offsets))
+        let extents = self.index.all_extents().filter(|(_, extent)| extent.segment == full.number);
+        let lost = extents.flat_map(|(partition, extent)| {
+            positions.lost(partition, extent).into_iter().map(move |offsets| (partition, offsets))
         });
         let lost: Vec<_> = lost.take(DAMAGED_MAX).collect();
-        if heads.has_holes && !self.scrub.has_holes(full.number) {
+        if positions.has_holes && !self.scrub.has_holes(full.number) {
             tracing::error!(
                 "{name} in {} is damaged, and will be replaced; check the disk",
                 self.folder.place()
             );
         }
-        if heads.has_holes || !lost.is_empty() {
+        if positions.has_holes || !lost.is_empty() {
             metrics::counter!("rivven_damage_found_total").increment(1);
             // Reads and repairs must not rely on positions from before the damage.
-            self.heads_cache.remove(full.number);
+            self.position_cache.remove(full.number);
         }
-        if heads.has_holes {
-            self.scrub.note_holes(full.number, !lost.is_empty());
+        if positions.has_holes {
+            self.scrub.record_holes(full.number, !lost.is_empty());
         }
         Ok(lost)
     }
 
     /// Appends those of these batches that cannot be read. The error is that of the write.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
-        let mut writing = LogWrites::default();
+        let mut log_writes = LogWrites::default();
         let mut repaired = 0;
         for batch in batches {
-            let stretch = self.index.stretches(partition, batch.first).next();
-            let Some(stretch) = stretch.filter(|stretch| stretch.first < batch.end()) else { continue };
-            let from = batch.first.max(stretch.first);
-            let read = self.read_sound(&Read { partition, from, until: from, bytes: 0 });
-            if stretch.epoch != batch.epoch {
+            let extent = self.index.extents(partition, batch.first).next();
+            let Some(extent) = extent.filter(|extent| extent.first < batch.end()) else { continue };
+            let from = batch.first.max(extent.first);
+            let read = self.read_intact(&Read { partition, from, until: from, bytes: 0 });
+            if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);
             }
             if read.is_ok_and(|found| !found.is_empty()) {
                 continue;
             }
             // This log may have been truncated within the batch.
-            let left = saturating_u32(stretch.end.value() - batch.first.value());
-            writing.moved(partition, Batch { count: batch.count.min(left), ..batch.clone() });
+            let remaining = saturating_u32(extent.end.value() - batch.first.value());
+            log_writes.push_moved(partition, Batch { count: batch.count.min(remaining), ..batch.clone() });
             repaired += 1;
         }
         if repaired > 0 {
-            if !self.has_room_for(batches.iter().map(|batch| batch.records.len()))? {
+            if !self.has_space_for(batches.iter().map(|batch| batch.records.len()))? {
                 return Ok(UpkeepResult::Declined);
             }
-            self.append_with(&WriteBatch::default(), writing)?;
+            self.append_with(&WriteBatch::default(), log_writes)?;
         }
         Ok(UpkeepResult::Repaired(repaired))
     }

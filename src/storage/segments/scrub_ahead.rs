@@ -5,10 +5,10 @@
 
 use std::sync::mpsc;
 
-use super::current::Full;
+use super::current::FullSegment;
 use super::folder::AnyFolder;
-use super::heads::Heads;
-use super::heads_cache::scan;
+use super::position_cache::scan;
+use super::positions::BatchPositions;
 
 /// Runs one such job at a time.
 pub(super) struct ScrubAhead {
@@ -23,27 +23,27 @@ impl ScrubAhead {
     }
 
     /// Starts to read a segment, unless that was begun already.
-    pub(super) fn begin(&mut self, owner: u64, full: Full) {
-        if self.has(full.number) {
+    pub(super) fn start(&mut self, owner: u64, full: FullSegment) {
+        if self.is_reading(full.number) {
             return;
         }
         self.finish();
-        let (result, job) = mpsc::channel();
+        let (sender, job) = mpsc::channel();
         let folder = self.folder.share();
         self.job = Some((full.number, job));
         self.folder.run(Box::new(move || {
-            let heads = scan(&*folder, owner, &full);
+            let positions = scan(&*folder, owner, &full);
             drop(folder);
-            let _ = result.send(heads.is_ok_and(|heads| is_intact(&heads)));
+            let _ = sender.send(positions.is_ok_and(|positions| is_intact(&positions)));
         }));
     }
 
     /// Returns whether the job finds a segment intact. Waits for it if it reads that one.
     pub(super) fn finds_intact(&mut self, segment: u64) -> bool {
-        self.has(segment) && self.finish() == Some(true)
+        self.is_reading(segment) && self.finish() == Some(true)
     }
 
-    fn has(&self, segment: u64) -> bool {
+    fn is_reading(&self, segment: u64) -> bool {
         self.job.as_ref().is_some_and(|(number, _)| *number == segment)
     }
 
@@ -54,8 +54,8 @@ impl ScrubAhead {
     }
 }
 
-fn is_intact(heads: &Heads) -> bool {
-    heads.corrections.is_empty() && !heads.has_damage && !heads.has_placeholders
+fn is_intact(positions: &BatchPositions) -> bool {
+    positions.corrections.is_empty() && !positions.has_damage && !positions.has_placeholders
 }
 
 /// Releases the directory, so that it can be opened again at once.

@@ -13,7 +13,7 @@ pub(super) struct Scrub {
     /// The snapshot, if a part of it is left of this pass.
     pub(super) snapshot: Option<SnapshotCheck>,
     /// Segments that are read before them.
-    pub(super) suspects: BTreeSet<u64>,
+    pub(super) suspect_queue: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
     pub(super) suspected: BTreeSet<u64>,
     /// Segments with holes, and whether the repair of their batches has had its time.
@@ -22,9 +22,9 @@ pub(super) struct Scrub {
 
 impl Scrub {
     /// Has a segment read next.
-    pub(super) fn suspect(&mut self, segment: u64) {
+    pub(super) fn mark_suspect(&mut self, segment: u64) {
         if self.suspected.insert(segment) {
-            self.suspects.insert(segment);
+            self.suspect_queue.insert(segment);
         }
     }
 
@@ -39,14 +39,14 @@ impl Scrub {
 
     /// Forgets a segment that was released.
     pub(super) fn forget(&mut self, segment: u64) {
-        self.suspects.remove(&segment);
+        self.suspect_queue.remove(&segment);
         self.holes.remove(&segment);
     }
 
     /// Notes holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
-    pub(super) fn note_holes(&mut self, segment: u64, has_lost_batches: bool) {
+    pub(super) fn record_holes(&mut self, segment: u64, has_lost_batches: bool) {
         let is_due = !has_lost_batches || self.has_holes(segment);
         self.holes.insert(segment, is_due);
-        self.suspects.extend((!is_due).then_some(segment));
+        self.suspect_queue.extend((!is_due).then_some(segment));
     }
 }

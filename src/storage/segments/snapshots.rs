@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::folder::AnyFolder;
-use super::spares::{FULL, PIECE_BYTES, Spares, is_full};
+use super::spares::{CHUNK_BYTES, DISK_FULL_ADVICE, Spares, is_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
@@ -23,25 +23,29 @@ use crate::storage::folder::is_lost;
 use crate::storage::{SnapshotSaver, StorageError};
 
 /// Length of the header before the state, in bytes.
-const HEADER_BYTES: usize = 16;
+const SNAPSHOT_HEADER_BYTES: usize = 16;
 /// Number of bytes that one step of the scrub verifies.
-const CHECKED_BYTES: u64 = 16 * 1024 * 1024;
+const SCRUB_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// Name of a file that is not complete yet.
-pub(super) const UNFINISHED: &str = "snapshot.new";
+pub(super) const TEMPORARY_NAME: &str = "snapshot.new";
 
 /// Name of an empty file that says that there was no room for the last snapshot. The next snapshot removes it.
-const NO_ROOM: &str = "snapshot.full";
+const DISK_FULL_MARKER: &str = "snapshot.full";
 
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles {
     folder: Box<dyn AnyFolder>,
-    named: SharedSnapshots,
+    snapshot_state: SharedSnapshots,
     spares: Spares,
 }
 
 impl SnapshotFiles {
-    pub(super) fn new(folder: Box<dyn AnyFolder>, named: SharedSnapshots, spares: Spares) -> SnapshotFiles {
-        SnapshotFiles { folder, named, spares }
+    pub(super) fn new(
+        folder: Box<dyn AnyFolder>,
+        snapshot_state: SharedSnapshots,
+        spares: Spares,
+    ) -> SnapshotFiles {
+        SnapshotFiles { folder, snapshot_state, spares }
     }
 
     /// Reads the snapshot at `at`, from the file whose name has this prefix.
@@ -61,7 +65,7 @@ impl SnapshotFiles {
             let file = self.folder.open(&name)?;
             let mut bytes = BytesMut::zeroed(to_usize(file.length()?));
             file.read(0, &mut bytes)?;
-            let state = bytes.split_off(HEADER_BYTES.min(bytes.len())).freeze();
+            let state = bytes.split_off(SNAPSHOT_HEADER_BYTES.min(bytes.len())).freeze();
             Ok((bytes == header(&state)[..]).then_some(state))
         };
         match read() {
@@ -69,39 +73,39 @@ impl SnapshotFiles {
             Ok(None) => Err(damaged("its checksum or its length does not match")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged("it is missing")),
             Err(error) if is_lost(&error) => Err(damaged(&format!("the disk cannot read it: {error}"))),
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.storage_error(&error)),
         }
     }
 
     /// Begins to verify the current snapshot, if there is one.
     pub(super) fn begin_check(&self) -> Option<SnapshotCheck> {
-        lock(&self.named).current.map(|at| SnapshotCheck { at, read: 0, hasher: Box::default() })
+        lock(&self.snapshot_state).current.map(|at| SnapshotCheck { at, read: 0, hasher: Box::default() })
     }
 
     /// Verifies the next piece. Returns the rest of the work, unless the snapshot has been replaced since.
     pub(super) fn continue_check(
         &self,
         mut check: SnapshotCheck,
-        found: &mut Scrubbed,
+        result: &mut Scrubbed,
     ) -> Option<SnapshotCheck> {
-        let name = name(lock(&self.named).current.filter(|at| *at == check.at)?);
+        let name = name(lock(&self.snapshot_state).current.filter(|at| *at == check.at)?);
         let mut read = || -> io::Result<Option<bool>> {
             let file = self.folder.open(&name)?;
-            let mut stored = [0; HEADER_BYTES];
-            let Some(length) = file.length()?.checked_sub(to_u64(HEADER_BYTES)) else {
+            let mut stored = [0; SNAPSHOT_HEADER_BYTES];
+            let Some(length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
                 return Ok(Some(false));
             };
-            let end = length.min(check.read + CHECKED_BYTES);
+            let end = length.min(check.read + SCRUB_STEP_BYTES);
             let mut buffer = Vec::new();
             while check.read < end {
-                buffer.resize(to_usize(end - check.read).min(PIECE_BYTES), 0);
-                file.read(to_u64(HEADER_BYTES) + check.read, &mut buffer)?;
+                buffer.resize(to_usize(end - check.read).min(CHUNK_BYTES), 0);
+                file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.read, &mut buffer)?;
                 check.hasher.update(&buffer);
                 check.read += to_u64(buffer.len());
-                found.bytes += to_u64(buffer.len());
+                result.bytes += to_u64(buffer.len());
             }
             if check.read < length {
-                found.remaining_bytes += length - check.read;
+                result.remaining_bytes += length - check.read;
                 return Ok(None);
             }
             file.read(0, &mut stored)?;
@@ -119,7 +123,7 @@ impl SnapshotFiles {
                     self.folder.place()
                 );
                 metrics::counter!("rivven_damage_found_total").increment(1);
-                found.is_snapshot_damaged = true;
+                result.is_snapshot_damaged = true;
             }
         }
         None
@@ -130,12 +134,12 @@ impl SnapshotFiles {
     /// A file of that name does not count if an earlier process has written it. That process may have had another state
     /// machine, and may have ended before the batch was durable.
     pub(super) fn save_unless_saved(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        if lock(&self.named).saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
+        if lock(&self.snapshot_state).saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
     }
 
     /// Checks whether an earlier process had no room for its last snapshot.
-    pub(super) fn lacks_room(&self) -> io::Result<bool> {
-        Ok(self.folder.list()?.iter().any(|name| name == NO_ROOM))
+    pub(super) fn has_disk_full_marker(&self) -> io::Result<bool> {
+        Ok(self.folder.list()?.iter().any(|name| name == DISK_FULL_MARKER))
     }
 
     /// Removes the complete snapshots other than the current one, which otherwise stay until the next save.
@@ -149,27 +153,27 @@ impl SnapshotFiles {
         let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
             // Whatever the cause, a node that has been full waits for a report of room before it tries again.
-            lock(&self.named).lacking_bytes = Some(to_u64(snapshot.state.len()));
+            lock(&self.snapshot_state).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
         }
         result
     }
 
     fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
-            let failed = match self.write(snapshot) {
+            let full_error = match self.write(snapshot) {
                 Ok(()) => return Ok(()),
                 Err(error) if is_full(&error) => error,
-                Err(error) => return Err(self.failed(&error)),
+                Err(error) => return Err(self.storage_error(&error)),
             };
             // Only a snapshot allows deleted data to be released, so it is more important than the next
             // segments.
-            if !self.spares.give_up_one(&*self.folder).map_err(|error| self.failed(&error))? {
+            if !self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))? {
                 // The space of the unfinished file is free again, so there is room for an empty one.
-                self.remove_others("snapshot").map_err(|error| self.failed(&error))?;
-                self.folder.create(NO_ROOM).map_err(|error| self.failed(&error))?;
+                self.remove_others("snapshot").map_err(|error| self.storage_error(&error))?;
+                self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
-                    reason: format!("{FULL} ({failed})"),
+                    reason: format!("{DISK_FULL_ADVICE} ({full_error})"),
                 });
             }
         }
@@ -177,28 +181,28 @@ impl SnapshotFiles {
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
         self.remove_others("snapshot")?;
-        let mut file = self.folder.create(UNFINISHED)?;
+        let mut file = self.folder.create(TEMPORARY_NAME)?;
         file.write(0, &header(&snapshot.state))?;
-        let mut offset = to_u64(HEADER_BYTES);
-        for (place, piece) in snapshot.state.chunks(PIECE_BYTES).enumerate() {
-            if place > 0 {
+        let mut offset = to_u64(SNAPSHOT_HEADER_BYTES);
+        for (chunk_number, chunk) in snapshot.state.chunks(CHUNK_BYTES).enumerate() {
+            if chunk_number > 0 {
                 file.sync()?;
             }
-            file.write(offset, piece)?;
-            offset += to_u64(piece.len());
+            file.write(offset, chunk)?;
+            offset += to_u64(chunk.len());
         }
         file.sync()?;
-        self.folder.rename(UNFINISHED, &name(snapshot.at))?;
+        self.folder.rename(TEMPORARY_NAME, &name(snapshot.at))?;
         self.folder.sync()?;
-        let mut named = lock(&self.named);
-        named.saved = Some(snapshot.at);
-        named.lacking_bytes = None;
+        let mut snapshot_state = lock(&self.snapshot_state);
+        snapshot_state.saved = Some(snapshot.at);
+        snapshot_state.failed_snapshot_bytes = None;
         Ok(())
     }
 
     /// Removes all files with this prefix, except the current snapshot.
     fn remove_others(&self, prefix: &str) -> io::Result<()> {
-        let kept = lock(&self.named).current.map(name);
+        let kept = lock(&self.snapshot_state).current.map(name);
         for other in self.folder.list()? {
             if other.starts_with(prefix) && Some(&other) != kept.as_ref() {
                 self.folder.remove(&other)?;
@@ -207,7 +211,7 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    fn failed(&self, error: &io::Error) -> StorageError {
+    fn storage_error(&self, error: &io::Error) -> StorageError {
         StorageError::Failed { place: self.folder.place(), reason: error.to_string() }
     }
 }
@@ -222,12 +226,12 @@ fn name(at: Position) -> String {
     format!("snapshot-{:016x}-{:016x}", at.index.value(), at.term.value())
 }
 
-fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
+fn header(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
     header_of(to_u64(state.len()), xxh3_64(state))
 }
 
-fn header_of(length: u64, checksum: u64) -> [u8; HEADER_BYTES] {
-    let mut header = [0; HEADER_BYTES];
+fn header_of(length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
+    let mut header = [0; SNAPSHOT_HEADER_BYTES];
     header[..8].copy_from_slice(&length.to_le_bytes());
     header[8..].copy_from_slice(&checksum.to_le_bytes());
     header
@@ -251,14 +255,14 @@ impl fmt::Debug for SnapshotCheck {
 }
 
 /// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
-pub(super) type SharedSnapshots = Arc<Mutex<NamedSnapshots>>;
+pub(super) type SharedSnapshots = Arc<Mutex<SnapshotState>>;
 
 #[derive(Debug, Default)]
-pub(super) struct NamedSnapshots {
+pub(super) struct SnapshotState {
     /// Position of the current snapshot. Saving another snapshot must not remove it.
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) saved: Option<Position>,
     /// Length of the last snapshot, if it has failed and the disk has not been found to have room for it since.
-    pub(super) lacking_bytes: Option<u64>,
+    pub(super) failed_snapshot_bytes: Option<u64>,
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::SegmentLog;
-use super::spares::RESERVE;
+use super::spares::RESERVED_FILES_MAX;
 use crate::base::id::PartitionId;
 use crate::base::primitives::to_u64;
 use crate::partition::upkeep::{Capacity, Shortage, Space};
@@ -16,15 +16,19 @@ impl SegmentLog {
     pub(super) fn measure(&mut self, logs: &[PartitionId]) -> io::Result<Space> {
         self.is_measured = true;
         // The file of the next segment is created when half of this one is used.
-        let lacks_next = self.files() <= to_u64(self.reserve()) && self.current.end > self.current.length / 2;
-        let missing =
-            if (self.is_short || lacks_next) && !self.reclaim()? { self.missing_room()? } else { None };
+        let lacks_next = self.available_files() <= to_u64(self.reserved_files())
+            && self.current.end > self.current.length / 2;
+        let missing = if (self.is_out_of_space || lacks_next) && !self.reclaim()? {
+            self.missing_space()?
+        } else {
+            None
+        };
         let shortage = missing
             .map(|missing_bytes| Shortage { missing_bytes, room_for_entries: self.room_for_entries() });
         // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
-        let writable_bytes = match self.bytes_beyond(self.reserve()) {
+        let writable_bytes = match self.bytes_beyond(self.reserved_files()) {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
-            None => self.left_in_segment().saturating_sub(2 * self.margin()).max(1),
+            None => self.remaining_segment_bytes().saturating_sub(2 * self.margin()).max(1),
         };
         // All of them may come in one write, and one that exceeds a segment cannot use the spare files.
         let largest_file = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
@@ -39,19 +43,20 @@ impl SegmentLog {
 
     fn capacity(&self) -> Option<Capacity> {
         self.folder.free_bytes()?;
-        let free_bytes = self.bytes_beyond(RESERVE).unwrap_or(0).saturating_add(self.reclaimable_bytes());
+        let free_bytes =
+            self.bytes_beyond(RESERVED_FILES_MAX).unwrap_or(0).saturating_add(self.reclaimable_bytes());
         let (_, used_bytes) = self.index.live_bytes(0);
         Some(Capacity { free_bytes, used_bytes })
     }
 
     /// Returns the bytes that can be written while `reserve` files and one for the next segment are left, if there are that many.
     fn bytes_beyond(&self, reserve: usize) -> Option<u64> {
-        let files = self.files().checked_sub(to_u64(reserve) + 1)?;
-        Some(files.saturating_mul(self.segment_bytes).saturating_add(self.left_in_segment()))
+        let files = self.available_files().checked_sub(to_u64(reserve) + 1)?;
+        Some(files.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
     }
 
     /// Returns the number of spare files, and of those for which the disk is known to have room.
-    fn files(&self) -> u64 {
+    fn available_files(&self) -> u64 {
         to_u64(self.spares.count()) + self.folder.free_bytes().unwrap_or(0) / self.segment_bytes
     }
 }

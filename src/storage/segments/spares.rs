@@ -1,7 +1,7 @@
 //! Spare files for future segments: recycled files, and files that are preallocated.
 //!
 //! Partition records can fill a disk, and even deleting them needs writes: the command that deletes a topic, the
-//! changes to its logs, and a snapshot. [`RESERVE`] files are therefore off limits to partition records. Other data can
+//! changes to its logs, and a snapshot. [`RESERVED_FILES_MAX`] files are therefore off limits to partition records. Other data can
 //! use them, and a snapshot that runs out of space deletes them.
 
 use std::io;
@@ -11,14 +11,14 @@ use super::folder::{AnyFolder, File};
 use crate::base::primitives::{lock, to_u64, to_usize};
 
 /// Number of spare files that are reserved for data other than records of partitions.
-pub(super) const RESERVE: usize = 2;
+pub(super) const RESERVED_FILES_MAX: usize = 2;
 /// Lowest maximum number of spare files. Files of released segments beyond the maximum are removed.
 const SPARES_MAX: usize = 6;
 /// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
 /// bytes at most.
-pub(super) const PIECE_BYTES: usize = 256 * 1024;
+pub(super) const CHUNK_BYTES: usize = 256 * 1024;
 /// Advice when there is no room for a snapshot or for Raft entries.
-pub(super) const FULL: &str =
+pub(super) const DISK_FULL_ADVICE: &str =
     "the disk is full: free some space, or restart the node and delete keys or topics";
 
 /// When a file of zeros is created.
@@ -40,10 +40,10 @@ impl Creation {
     }
 
     /// Returns the number of bytes after which the file is synced.
-    fn piece(self) -> usize {
+    fn sync_interval_bytes(self) -> usize {
         match self {
             Creation::Now => usize::MAX,
-            Creation::InAdvance => PIECE_BYTES,
+            Creation::InAdvance => CHUNK_BYTES,
         }
     }
 }
@@ -63,7 +63,7 @@ pub(super) struct Spares(Arc<Mutex<Pool>>);
 struct Pool {
     files: Vec<Spare>,
     /// Number of segments that were begun between the last two snapshots.
-    needed: usize,
+    segments_per_snapshot: usize,
     /// Name of the file that was taken last. The file has this name until it is that of a segment, so no other file may
     /// be given the name.
     taken: String,
@@ -74,7 +74,7 @@ impl Pool {
     ///
     /// Besides the reserve, that is one for the next segment, and one since the number of segments varies.
     fn is_full(&self) -> bool {
-        self.files.len() >= SPARES_MAX.max(self.needed + RESERVE + 2)
+        self.files.len() >= SPARES_MAX.max(self.segments_per_snapshot + RESERVED_FILES_MAX + 2)
     }
 }
 
@@ -96,34 +96,35 @@ impl Spares {
     }
 
     /// Notes how many segments were begun between the last two snapshots.
-    pub(super) fn note_needed(&self, segments: u64) {
-        self.lock().needed = to_usize(segments);
+    pub(super) fn record_demand(&self, segments: u64) {
+        self.lock().segments_per_snapshot = to_usize(segments);
     }
 
     /// Takes a spare file of at least `length` bytes.
     pub(super) fn take(&self, length: u64) -> Option<Spare> {
         let mut pool = self.lock();
-        let place = pool.files.iter().rposition(|spare| spare.length >= length)?;
-        let spare = pool.files.remove(place);
+        let position = pool.files.iter().rposition(|spare| spare.length >= length)?;
+        let spare = pool.files.remove(position);
         pool.taken.clone_from(&spare.name);
         Some(spare)
     }
 
-    /// Creates a spare file of zeros. `after` is the number of the current segment, which makes the name
+    /// Creates a spare file of zeros. `current_segment` is the number of the current segment, which makes the name
     /// unique.
-    pub(super) fn make(
+    pub(super) fn create(
         &self,
         folder: &dyn AnyFolder,
         creation: Creation,
         length: u64,
-        after: u64,
+        current_segment: u64,
     ) -> io::Result<()> {
-        let (_, unfinished) = make_zeros(folder, creation, length)?;
+        let (_, unfinished) = create_zeroed(folder, creation, length)?;
         let mut pool = self.lock();
         if pool.is_full() {
             return folder.remove(unfinished);
         }
-        let mut names = (0..pool.files.len() + 2).map(|place| format!("spare-after-{after:016x}-{place}"));
+        let mut names = (0..pool.files.len() + 2)
+            .map(|position| format!("spare-after-{current_segment:016x}-{position}"));
         let is_free =
             |name: &String| *name != pool.taken && pool.files.iter().all(|spare| spare.name != *name);
         let name = names.find(is_free).expect("there is a name more than files");
@@ -133,7 +134,7 @@ impl Spares {
     }
 
     /// Keeps the file of a released segment as a spare, or removes it if there are enough.
-    pub(super) fn put_aside(&self, folder: &dyn AnyFolder, segment: u64, length: u64) -> io::Result<()> {
+    pub(super) fn recycle(&self, folder: &dyn AnyFolder, segment: u64, length: u64) -> io::Result<()> {
         let mut pool = self.lock();
         let name = segment_name(segment);
         if pool.is_full() {
@@ -146,7 +147,7 @@ impl Spares {
     }
 
     /// Removes a spare file to make room for something else. Returns whether there was one.
-    pub(super) fn give_up_one(&self, folder: &dyn AnyFolder) -> io::Result<bool> {
+    pub(super) fn remove_one(&self, folder: &dyn AnyFolder) -> io::Result<bool> {
         let mut pool = self.lock();
         let Some(spare) = pool.files.pop() else { return Ok(false) };
         // Until the file is removed, no other one may be given its name.
@@ -178,27 +179,27 @@ impl Preallocator {
         self.segment < segment
     }
 
-    /// Starts to create files of `length` bytes until there are more than `kept`.
-    pub(super) fn begin(&mut self, spares: &Spares, length: u64, segment: u64, kept: usize) {
+    /// Starts to create files of `length` bytes until there are more than `reserved`.
+    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved: usize) {
         self.wait();
         self.segment = segment;
-        if spares.count() > kept {
+        if spares.count() > reserved {
             return;
         }
-        let (alive, ended) = mpsc::channel::<()>();
-        let own = self.folder.share();
+        let (running, ended) = mpsc::channel::<()>();
+        let folder = self.folder.share();
         let spares = spares.clone();
         self.job = Some(ended);
         self.folder.run(Box::new(move || {
-            while spares.count() <= kept {
-                if let Err(error) = spares.make(&*own, Creation::InAdvance, length, segment) {
+            while spares.count() <= reserved {
+                if let Err(error) = spares.create(&*folder, Creation::InAdvance, length, segment) {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
                     break;
                 }
             }
-            drop(own);
-            drop(alive);
+            drop(folder);
+            drop(running);
         }));
     }
 
@@ -221,7 +222,7 @@ impl Drop for Preallocator {
 /// Creates a file of zeros, and returns it with its temporary name, which is not durable yet.
 ///
 /// If the disk is full, the file is removed again.
-pub(super) fn make_zeros(
+pub(super) fn create_zeroed(
     folder: &dyn AnyFolder,
     creation: Creation,
     length: u64,
@@ -247,7 +248,7 @@ fn fill(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<F
         file.write(written, &ZEROS[..bytes])?;
         written += to_u64(bytes);
         unsynced += bytes;
-        if written == length || unsynced >= creation.piece() {
+        if written == length || unsynced >= creation.sync_interval_bytes() {
             file.sync()?;
             unsynced = 0;
         }
@@ -292,10 +293,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folder = SystemFolder::claim(folder.path()).unwrap();
         let spares = Spares::default();
-        spares.make(&folder, Creation::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, Creation::InAdvance, 100, 1).unwrap();
         let taken = spares.take(100).unwrap();
         folder.open(&taken.name).unwrap().write(0, b"the header").unwrap();
-        spares.make(&folder, Creation::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, Creation::InAdvance, 100, 1).unwrap();
         let mut begin = [0; 10];
         folder.open(&taken.name).unwrap().read(0, &mut begin).unwrap();
         assert_eq!(begin, *b"the header");

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::SegmentLog;
-use super::content::{Content, Fault};
-use super::current::Full;
-use super::heads::Heads;
+use super::content::{LoadedSegment, SegmentError};
+use super::current::FullSegment;
 use super::index::LogExtent;
+use super::positions::BatchPositions;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
@@ -37,9 +37,9 @@ pub struct Survey {
 
 /// A segment in memory, with the positions of its batches.
 #[derive(Default)]
-struct Loaded {
+struct ScannedSegment {
     bytes: Bytes,
-    heads: Heads,
+    positions: BatchPositions,
     damage: Option<StorageError>,
 }
 
@@ -50,15 +50,15 @@ impl SegmentLog {
         let mut survey = Survey::default();
         let mut waiting = SortedMap::<u64, Vec<_>>::new();
         for partition in self.index.partitions() {
-            for stretch in self.index.stretches(partition, Offset::default()) {
-                waiting.entry(stretch.segment).or_default().push((partition, stretch));
+            for extent in self.index.extents(partition, Offset::default()) {
+                waiting.entry(extent.segment).or_default().push((partition, extent));
             }
         }
-        for full in self.full.iter().copied().filter(|full| !full.is_gap()).chain([self.current.fill()]) {
+        for full in self.full.iter().copied().filter(|full| !full.is_gap()).chain([self.current.as_full()]) {
             let loaded = self.load(&full)?;
             let mut lost = None;
-            for (partition, stretch) in waiting.remove(&full.number).unwrap_or_default() {
-                loaded.read(partition, &stretch, &mut |partition, batch| {
+            for (partition, extent) in waiting.remove(&full.number).unwrap_or_default() {
+                loaded.read(partition, &extent, &mut |partition, batch| {
                     if batch.records.is_empty() {
                         lost.get_or_insert((partition, batch.first..batch.end()));
                     }
@@ -68,18 +68,19 @@ impl SegmentLog {
                     true
                 });
             }
-            let lost = lost
-                .map(|(partition, offsets)| super::recovery::lost(self.folder.place(), partition, offsets));
+            let lost = lost.map(|(partition, offsets)| {
+                super::recovery::lost_records_error(self.folder.place(), partition, offsets)
+            });
             loaded.damage.or(lost).map_or(Ok(()), Err)?;
-            survey.corrected_bits += loaded.heads.corrections.len();
-            survey.has_dead_damage |= loaded.heads.has_damage;
+            survey.corrected_bits += loaded.positions.corrections.len();
+            survey.has_dead_damage |= loaded.positions.has_damage;
         }
         Ok(survey)
     }
 
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
-        let next = |partition, from| self.index.stretches(partition, from).next();
+        let next = |partition, from| self.index.extents(partition, from).next();
         let mut waiting = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
         for (partition, first) in
             self.index.partitions().filter_map(|id| Some((id, next(id, Offset::default())?)))
@@ -89,14 +90,15 @@ impl SegmentLog {
         let mut segment = 0;
         while let Some((number, _)) = waiting.range(segment..).next().or_else(|| waiting.first_key_value()) {
             segment = *number;
-            let place = self.full.partition_point(|full| full.number < segment);
-            let loaded = self.load(&self.full.get(place).copied().unwrap_or_else(|| self.current.fill()))?;
-            while let Some(here) = waiting.remove(&segment) {
-                for (partition, stretch) in here {
-                    if !loaded.read(partition, &stretch, visit) {
+            let position = self.full.partition_point(|full| full.number < segment);
+            let loaded =
+                self.load(&self.full.get(position).copied().unwrap_or_else(|| self.current.as_full()))?;
+            while let Some(extents) = waiting.remove(&segment) {
+                for (partition, extent) in extents {
+                    if !loaded.read(partition, &extent, visit) {
                         return Ok(());
                     }
-                    if let Some(later) = next(partition, stretch.end) {
+                    if let Some(later) = next(partition, extent.end) {
                         waiting.entry(later.segment).or_default().push((partition, later));
                     }
                 }
@@ -105,45 +107,53 @@ impl SegmentLog {
         Ok(())
     }
 
-    fn load(&self, full: &Full) -> Result<Loaded, StorageError> {
+    fn load(&self, full: &FullSegment) -> Result<ScannedSegment, StorageError> {
         let name = segment_name(full.number);
         let place = self.folder.place();
-        let mut content = match Content::load_readable(&*self.folder, &name, full.number, self.owner) {
-            Ok(content) => content,
-            Err(Fault::System(error)) => return Err(self.failed(&error)),
-            Err(fault @ (Fault::Owner | Fault::Header(_) | Fault::Body(_))) => {
-                return Ok(Loaded { damage: Some(fault.at(&place, full.number)), ..Loaded::default() });
-            }
-        };
-        let mut heads = Heads::default();
-        let gap = content.scan(full.end, |decoded, bytes| {
-            heads.has_damage |= !decoded.damaged.is_empty();
-            for found in decoded.changes() {
-                if let Some((partition, entry)) = found.batch() {
-                    heads.note(partition, entry, bytes.get(entry.records.range()).unwrap_or_default());
+        let mut content =
+            match LoadedSegment::load_zeroing_lost(&*self.folder, &name, full.number, self.owner) {
+                Ok(content) => content,
+                Err(SegmentError::System(error)) => return Err(self.storage_error(&error)),
+                Err(fault @ (SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_))) => {
+                    return Ok(ScannedSegment {
+                        damage: Some(fault.into_storage_error(&place, full.number)),
+                        ..ScannedSegment::default()
+                    });
+                }
+            };
+        let mut positions = BatchPositions::default();
+        let first_hole = content.scan(full.end, |decoded, bytes| {
+            positions.has_damage |= !decoded.damaged.is_empty();
+            for change in decoded.changes() {
+                if let Some((partition, entry)) = change.batch() {
+                    positions.add_batch(
+                        partition,
+                        entry,
+                        bytes.get(entry.records.range()).unwrap_or_default(),
+                    );
                 }
             }
         });
-        heads.corrections = content.corrections;
-        let damage = gap.map(|offset| StorageError::Damaged {
+        positions.corrections = content.corrections;
+        let damage = first_hole.map(|offset| StorageError::Damaged {
             place,
             record: format!("{name} at byte {offset}"),
             reason: "the record there is missing or damaged, but later records exist".to_owned(),
         });
-        Ok(Loaded { bytes: content.bytes.into(), heads, damage })
+        Ok(ScannedSegment { bytes: content.bytes.into(), positions, damage })
     }
 }
 
-impl Loaded {
+impl ScannedSegment {
     /// Passes the batches of a stretch to `visit`. Returns whether it wants more.
-    fn read(&self, partition: PartitionId, stretch: &LogExtent, visit: Visit<'_>) -> bool {
-        let mut from = stretch.first;
-        while from < stretch.end {
-            let entries = self.heads.find(partition, stretch, from);
-            let lost = entries.is_empty().then(|| from..self.heads.end_of_gap(partition, stretch, from));
+    fn read(&self, partition: PartitionId, extent: &LogExtent, visit: Visit<'_>) -> bool {
+        let mut from = extent.first;
+        while from < extent.end {
+            let entries = self.positions.find(partition, extent, from);
+            let lost = entries.is_empty().then(|| from..self.positions.end_of_gap(partition, extent, from));
             let placeholder = |Range { start: first, end }: Range<Offset>| {
                 let count = saturating_u32(end.value() - first.value());
-                let epoch = stretch.epoch;
+                let epoch = extent.epoch;
                 let time = WallSeconds::UNKNOWN;
                 Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }
             };

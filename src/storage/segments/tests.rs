@@ -6,7 +6,7 @@ use std::fs;
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::content::{Content, has_record_behind, read_readable};
+use super::content::{LoadedSegment, has_later_record, read_zeroing_lost};
 use super::gap::Gap;
 use super::spares::segment_name;
 use super::*;
@@ -91,27 +91,29 @@ fn rotate(store: &mut SegmentLog) {
 /// Creates the next segment without its first record, as a crash during a rotation leaves it.
 fn begin_rotation(store: &SegmentLog) {
     let segment = Segment { number: store.current.segment.number + 1, ..store.current.segment };
-    Current::start(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
+    CurrentSegment::start(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
 }
 
 /// Writes a record without a seal, and flips the bits of `mask` in the last byte of its payload.
 fn put_damaged(store: &mut SegmentLog, change: Change<'_>, batch: Batch, mask: u8) {
     let writing = LogWrites::of(&append(batch).logs);
     store.encode(&Record::Batch(Change { logs: Cow::Owned(writing.records.clone()), ..change }));
-    writing.put(&mut store.buffer);
+    writing.copy_payloads_to(&mut store.buffer);
     let last = store.buffer.len() - 1;
     let at = store.current.end + to_u64(last);
-    store.current.put(&mut store.buffer).unwrap();
+    store.current.write_record(&mut store.buffer).unwrap();
     store.current.file.write(at, &[store.buffer[last] ^ mask]).unwrap();
 }
 
 /// Writes a gap for the first segment, and leaves the file of that segment.
 fn save_gap(store: &SegmentLog) {
-    Gap { previous_end: 0, highest: 0, kept: [].into() }.save(&*store.folder, 1, store.owner).unwrap();
+    Gap { previous_end: 0, highest_index: 0, live_ends: [].into() }
+        .save(&*store.folder, 1, store.owner)
+        .unwrap();
 }
 
-fn content(store: &SegmentLog) -> Content {
-    Content::load(&*store.folder, 1, store.owner).ok().unwrap()
+fn content(store: &SegmentLog) -> LoadedSegment {
+    LoadedSegment::load(&*store.folder, 1, store.owner).ok().unwrap()
 }
 
 #[track_caller]
@@ -163,11 +165,11 @@ fn unsealed_damaged_batch_must_continue_its_partition() {
 
 #[test]
 fn raft_state_of_an_unsealed_damaged_record_must_be_superseded() {
-    let mark = Mark { at: snapshot().at, membership: snapshot().membership };
+    let metadata = SnapshotMetadata { at: snapshot().at, membership: snapshot().membership };
     for change in [
         Change { standing: Some(FormationState::Damaged), ..no_change() },
-        Change { snapshot: Some(mark.clone()), ..no_change() },
-        Change { compact: Some(mark), ..no_change() },
+        Change { snapshot: Some(metadata.clone()), ..no_change() },
+        Change { compact: Some(metadata), ..no_change() },
     ] {
         let (directory, mut store) = booted();
         put_damaged(&mut store, change, batch(0), u8::MAX);
@@ -202,7 +204,7 @@ fn misdirected_record_counts_only_if_it_was_written_for_an_aligned_offset() {
         store.encode(&Record::Batch(no_change()));
         store.current.segment.seal(written_for, 2, 0, &mut store.buffer);
         store.current.file.write(end, &store.buffer).unwrap();
-        assert_eq!(has_record_behind(&content(&store), end, 1), counts);
+        assert_eq!(has_later_record(&content(&store), end, 1), counts);
     }
 }
 
@@ -236,11 +238,11 @@ fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
     for _ in 0..35 {
         rotate(&mut store);
     }
-    let gap = Gap { previous_end: store.full[30].end, highest: 0, kept: [].into() };
+    let gap = Gap { previous_end: store.full[30].end, highest_index: 0, live_ends: [].into() };
     gap.save(&*store.folder, 32, store.owner).unwrap();
-    store.full[31] = Full::gap(32, 0);
+    store.full[31] = FullSegment::gap(32, 0);
     // The job has a limit of 32 segments. The drop waits for it.
-    Checkpoints::new(store.folder.share(), 1).begin_if_due(store.owner, store.full.make_contiguous());
+    Checkpoints::new(store.folder.share(), 1).start_if_due(store.owner, store.full.make_contiguous());
     let replay = checkpoint::load(&*store.folder, store.owner, &Vec::from_iter(1..=36)).unwrap();
     assert_eq!(replay.full.len(), 33);
 }
@@ -254,7 +256,7 @@ fn one_write_moves_a_bounded_number_of_bytes() {
     store.write(&append(Batch { records, ..batch(0) })).unwrap();
     store.write(&append(batch(1))).unwrap();
     rotate(&mut store);
-    store.begin_to_empty(2);
+    store.start_moving(2);
     for remains in [true, false] {
         store.write(&WriteBatch::default()).unwrap();
         assert_eq!(store.index.is_in_use(2), remains);
@@ -265,7 +267,7 @@ fn one_write_moves_a_bounded_number_of_bytes() {
 fn moved_batch_does_not_create_a_log() {
     let (directory, mut store) = booted();
     let mut writing = LogWrites::default();
-    writing.moved(PARTITION, batch(0));
+    writing.push_moved(PARTITION, batch(0));
     store.append_with(&WriteBatch::default(), writing).unwrap();
     assert!(!store.index.is_in_use(1));
     let durable = SegmentStorage::open(system_folder(&directory), &owner(), 8).unwrap().recover().unwrap();
@@ -313,7 +315,10 @@ impl FileBytes for FailingFile {
 
 #[test]
 fn transient_error_after_a_lost_block_is_not_read_as_zeros() {
-    assert_eq!(read_readable(&FailingFile, 0, &mut [0; 8192]).unwrap_err().kind(), io::ErrorKind::TimedOut);
+    assert_eq!(
+        read_zeroing_lost(&FailingFile, 0, &mut [0; 8192]).unwrap_err().kind(),
+        io::ErrorKind::TimedOut
+    );
 }
 
 #[test]
@@ -344,7 +349,7 @@ fn gap_is_not_written_before_the_state_that_must_follow_it() {
     let (directory, store) = booted();
     begin_rotation(&store);
     let mut store = open(&directory).unwrap();
-    store.scrub.note_holes(1, false);
+    store.scrub.record_holes(1, false);
     store.replace_holes().unwrap();
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
 }
@@ -370,7 +375,7 @@ fn interrupted_rotation_does_not_hide_the_loss_of_all_records() {
 #[test]
 fn room_is_reported_once_after_a_snapshot_that_has_failed_for_another_reason() {
     let (directory, mut store) = booted();
-    fs::create_dir(directory.path().join(snapshots::UNFINISHED)).unwrap();
+    fs::create_dir(directory.path().join(snapshots::TEMPORARY_NAME)).unwrap();
     assert!(store.save(&snapshot()).is_err());
     assert_eq!([store.regains_room(), store.regains_room()], [true, false]);
 }

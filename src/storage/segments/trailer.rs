@@ -1,4 +1,4 @@
-//! The trailer of a full segment: the [positions](super::heads) of its batches, so that a read need not scan the segment.
+//! The trailer of a full segment: the [positions](super::positions) of its batches, so that a read need not scan the segment.
 //!
 //! ```text
 //!   segment:     header │ records │ unused │ section │ section │ … │ directory │ number of sections 4
@@ -16,9 +16,9 @@ use core::cmp::Ordering;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::current::Full;
+use super::current::FullSegment;
 use super::folder::AnyFile;
-use super::heads::Heads;
+use super::positions::BatchPositions;
 use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
 use crate::base::primitives::{saturating_u32, to_u64, to_usize};
@@ -35,10 +35,10 @@ struct Section {
 }
 
 /// Returns the trailer of a segment and its offset, or `None` if it does not fit behind the records.
-pub(super) fn encode(heads: &Heads, owner: u64, full: &Full) -> Option<(u64, Vec<u8>)> {
+pub(super) fn encode(positions: &BatchPositions, owner: u64, full: &FullSegment) -> Option<(u64, Vec<u8>)> {
     let mut bytes = Vec::new();
     let mut sections = Vec::new();
-    for (partition, blocks) in heads.encode() {
+    for (partition, blocks) in positions.encode() {
         let length = saturating_u32(CHECKSUM_BYTES + blocks.len());
         sections.push(Section { partition, at: to_u64(bytes.len()), length });
         bytes.extend_from_slice(&checksum(&blocks, owner, full, partition));
@@ -54,7 +54,12 @@ pub(super) fn encode(heads: &Heads, owner: u64, full: &Full) -> Option<(u64, Vec
 }
 
 /// Reads the positions of one partition's batches. Returns `None` if the trailer has no intact section for it.
-pub(super) fn read(file: &dyn AnyFile, owner: u64, full: &Full, partition: PartitionId) -> Option<Heads> {
+pub(super) fn read(
+    file: &dyn AnyFile,
+    owner: u64,
+    full: &FullSegment,
+    partition: PartitionId,
+) -> Option<BatchPositions> {
     let Section { at, length, .. } = find(file, full, partition)?;
     if at.checked_add(length.into())? > full.length {
         return None;
@@ -65,10 +70,10 @@ pub(super) fn read(file: &dyn AnyFile, owner: u64, full: &Full, partition: Parti
     if *stored != checksum(blocks, owner, full, partition) {
         return None;
     }
-    Heads::decode(partition, blocks)
+    BatchPositions::decode(partition, blocks)
 }
 
-fn find(file: &dyn AnyFile, full: &Full, partition: PartitionId) -> Option<Section> {
+fn find(file: &dyn AnyFile, full: &FullSegment, partition: PartitionId) -> Option<Section> {
     let directory_end = full.length.checked_sub(to_u64(COUNT_BYTES))?;
     let count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
     let directory = directory_end.checked_sub(count * to_u64(ENTRY_BYTES))?;
@@ -91,7 +96,7 @@ fn read_array<const LENGTH: usize>(file: &dyn AnyFile, at: u64) -> Option<[u8; L
     Some(bytes)
 }
 
-fn checksum(blocks: &[u8], owner: u64, full: &Full, partition: PartitionId) -> [u8; CHECKSUM_BYTES] {
+fn checksum(blocks: &[u8], owner: u64, full: &FullSegment, partition: PartitionId) -> [u8; CHECKSUM_BYTES] {
     let seed = xxh3_64(&codec::encode(&(owner, full.number, full.end, partition)));
     xxh3_64_with_seed(blocks, seed).to_le_bytes()
 }

@@ -23,11 +23,11 @@ use crate::partition::metadata::Metadata;
 use crate::storage::backup::{OnGap, Report};
 
 /// Time for which a request is retried, and for which a partition may be unavailable.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Backs up a running cluster over your own transport, and blocks until that is done.
 ///
-/// `ask` sends one request to the node at an address as an operator, and waits for the reply for at most the given time. It
+/// `send` sends one request to the node at an address as an operator, and waits for the reply for at most the given time. It
 /// reports failures like the driver of a [`ClientMachine`](crate::client::ClientMachine). The records are read from the addresses
 /// that the nodes advertise. `cluster` is the name in the [`Owner`](crate::node::Owner) of their stores.
 ///
@@ -43,10 +43,14 @@ pub fn back_up_cluster(
     nodes: Nodes,
     on_gap: OnGap,
     mut out: impl Write + Send,
-    mut ask: impl FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send,
+    mut send: impl FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send,
 ) -> Result<Report, OnlineBackupError> {
     let origin = std::time::Instant::now();
-    run(&Blocking { cluster, nodes: Mutex::new(nodes), origin, ask: Mutex::new(&mut ask) }, &mut out, on_gap)
+    run(
+        &Blocking { cluster, nodes: Mutex::new(nodes), origin, send: Mutex::new(&mut send) },
+        &mut out,
+        on_gap,
+    )
 }
 
 fn run(
@@ -60,30 +64,30 @@ fn run(
     report
 }
 
-type Ask<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send);
+type SendRequest<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send);
 
 struct Blocking<'a> {
     cluster: ClusterName,
     nodes: Mutex<Nodes>,
     origin: std::time::Instant,
-    ask: Mutex<Ask<'a>>,
+    send: Mutex<SendRequest<'a>>,
 }
 
 impl Blocking<'_> {
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
-        let mut call = Call::new(&Request::Metadata, self.now() + PATIENCE);
-        let mut pauses = Seed::new(self.draw_key()).stream("client backoff", 0);
+        let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
+        let mut backoff_rng = Seed::new(self.draw_key()).stream("client backoff", 0);
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
             // A silent node leaves time for the others.
-            let outcome = lock(&self.ask)(&address, Request::Metadata, PATIENCE / 4);
+            let outcome = lock(&self.send)(&address, Request::Metadata, REQUEST_TIMEOUT / 4);
             match call.answered(self.now(), &address, outcome, &mut self.nodes()) {
                 Next::Done(reply) => {
                     let reply = reply?;
                     return reply.metadata().ok_or_else(|| ClientError::unexpected(&reply));
                 }
                 Next::AtOnce => {}
-                Next::Pause => std::thread::sleep(Call::pause(&mut pauses)),
+                Next::Pause => std::thread::sleep(Call::pause(&mut backoff_rng)),
             }
         }
     }
@@ -99,7 +103,7 @@ impl Cluster for Blocking<'_> {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE
+        REQUEST_TIMEOUT
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {
@@ -121,7 +125,7 @@ impl Cluster for Blocking<'_> {
         request: Request,
         timeout: Duration,
     ) -> Pending<'a, Result<Reply, Failure>> {
-        Box::pin(ready(lock(&self.ask)(address, request, timeout)))
+        Box::pin(ready(lock(&self.send)(address, request, timeout)))
     }
 
     fn request<'a>(
@@ -129,7 +133,7 @@ impl Cluster for Blocking<'_> {
         address: &'a PeerName,
         request: Request,
     ) -> Pending<'a, Result<Reply, ClientError>> {
-        Box::pin(ready(lock(&self.ask)(address, request, PATIENCE).map_err(ClientError::from)))
+        Box::pin(ready(lock(&self.send)(address, request, REQUEST_TIMEOUT).map_err(ClientError::from)))
     }
 
     fn metadata(&self) -> Pending<'_, Result<(LogIndex, Metadata), ClientError>> {

@@ -47,9 +47,9 @@ pub(crate) struct Replicas {
 }
 
 /// Those replicas, with the client that reaches them.
-struct Reach<'a> {
-    client: &'a dyn Cluster,
-    of: Replicas,
+struct ReplicaClient<'a> {
+    cluster: &'a dyn Cluster,
+    replicas: Replicas,
 }
 
 /// A client that copies several logs at a time.
@@ -74,11 +74,11 @@ enum ReadOutcome {
 pub(crate) struct LogCopy {
     pub(super) partition: PartitionId,
     /// Offsets that are still to be copied, once the leader was asked.
-    left: Option<Range<Offset>>,
+    remaining: Option<Range<Offset>>,
     /// The leader epoch in which the copy is known to match the log.
-    matches_in: Option<LeaderEpoch>,
+    verified_epoch: Option<LeaderEpoch>,
     /// Leader epoch of the last batch.
-    last: Option<LeaderEpoch>,
+    last_epoch: Option<LeaderEpoch>,
     /// Time of the last batch.
     pub(super) time: WallSeconds,
     pub(super) steps: u64,
@@ -89,159 +89,174 @@ pub(crate) struct LogCopy {
 
 impl LogCopy {
     pub(super) fn new(partition: PartitionId) -> LogCopy {
-        let (left, matches_in, last, time, steps, lost, failing_since) = Default::default();
-        LogCopy { partition, left, matches_in, last, time, steps, lost, failing_since }
+        LogCopy {
+            partition,
+            remaining: None,
+            verified_epoch: None,
+            last_epoch: None,
+            time: WallSeconds::default(),
+            steps: 0,
+            lost: Vec::new(),
+            failing_since: None,
+        }
     }
 
     /// Returns the first offset that is not copied, unless the copy has not begun.
     pub(super) fn next(&self) -> Option<Offset> {
-        self.left.as_ref().map(|left| left.start)
+        self.remaining.as_ref().map(|remaining| remaining.start)
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.left.as_ref().is_some_and(Range::is_empty)
+        self.remaining.as_ref().is_some_and(Range::is_empty)
     }
 
     /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
     pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> Stepped {
-        let changes = self.step(&Reach { client, of: replicas }).await;
+        let changes = self.step(&ReplicaClient { cluster: client, replicas }).await;
         (self, changes)
     }
 
-    async fn step(&mut self, replicas: &Reach<'_>) -> Result<Vec<What>, CopyError> {
+    async fn step(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
         self.steps += 1;
-        let left = match &self.left {
-            Some(left) if self.matches_in == Some(replicas.of.epoch) => left.clone(),
-            _ => return self.align(replicas).await,
+        let remaining = match &self.remaining {
+            Some(remaining) if self.verified_epoch == Some(client.replicas.epoch) => remaining.clone(),
+            _ => return self.align(client).await,
         };
-        if left.end == UNBOUNDED && replicas.offsets().await?.is_some() {
-            return self.align(replicas).await;
+        if remaining.end == UNBOUNDED && client.offsets().await?.is_some() {
+            return self.align(client).await;
         }
-        let mut batches = match replicas.read(left.start, replicas.of.bytes).await? {
+        let mut batches = match client.read(remaining.start, client.replicas.bytes).await? {
             ReadOutcome::Batches(batches) => batches,
-            ReadOutcome::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
+            ReadOutcome::Damaged => vec![self.skip_damage(client, remaining.clone()).await?],
             ReadOutcome::OutOfRange => {
-                self.matches_in = None;
+                self.verified_epoch = None;
                 return Err(CopyError::Missing);
             }
         };
-        batches.retain(|batch| batch.first < left.end);
+        batches.retain(|batch| batch.first < remaining.end);
         let (Some(first), Some(last)) = (batches.first().map(|batch| batch.first), batches.last()) else {
             return Err(CopyError::OtherRecords);
         };
-        if first < left.start && self.last.is_some() {
-            self.last = None;
-            self.matches_in = None;
+        if first < remaining.start && self.last_epoch.is_some() {
+            self.last_epoch = None;
+            self.verified_epoch = None;
             return Err(CopyError::Repaired);
         }
         let end = last.end();
-        self.left = Some(end..left.end);
-        self.last = Some(last.epoch);
+        self.remaining = Some(end..remaining.end);
+        self.last_epoch = Some(last.epoch);
         self.time = self.time.max(last.time);
         // The first batch of a log may be partly trimmed.
-        let is_trimmed = first < left.start;
+        let is_trimmed = first < remaining.start;
         let appends = batches.into_iter().map(What::Append);
-        let extent = is_trimmed.then_some(What::Trim(left.start)).into_iter().chain([What::Committed(end)]);
+        let extent =
+            is_trimmed.then_some(What::Trim(remaining.start)).into_iter().chain([What::Committed(end)]);
         Ok(is_trimmed.then_some(What::Restart(first)).into_iter().chain(appends).chain(extent).collect())
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
-    async fn align(&mut self, replicas: &Reach<'_>) -> Result<Vec<What>, CopyError> {
-        let log = match replicas.offsets().await? {
+    async fn align(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
+        let log = match client.offsets().await? {
             Some(log) => log,
-            None => replicas.start().await?..UNBOUNDED,
+            None => client.start().await?..UNBOUNDED,
         };
-        let until = self.left.as_ref().map_or(log.end, |left| left.end.min(log.end));
+        let until = self.remaining.as_ref().map_or(log.end, |remaining| remaining.end.min(log.end));
         let mut next =
-            self.next().filter(|next| log.start < *next && *next <= log.end && self.last.is_some());
+            self.next().filter(|next| log.start < *next && *next <= log.end && self.last_epoch.is_some());
         if let Some(end) = next {
-            let is_last = |batch: &Batch| (batch.end(), Some(batch.epoch)) == (end, self.last);
-            let found = replicas.read(Offset::new(end.value() - 1), 1).await?;
+            let is_last = |batch: &Batch| (batch.end(), Some(batch.epoch)) == (end, self.last_epoch);
+            let outcome = client.read(Offset::new(end.value() - 1), 1).await?;
             next = next.filter(
-                |_| matches!(found, ReadOutcome::Batches(batches) if batches.first().is_some_and(is_last)),
+                |_| matches!(outcome, ReadOutcome::Batches(batches) if batches.first().is_some_and(is_last)),
             );
         }
-        self.left = Some(next.unwrap_or(log.start)..until);
-        self.matches_in = Some(replicas.of.epoch);
+        self.remaining = Some(next.unwrap_or(log.start)..until);
+        self.verified_epoch = Some(client.replicas.epoch);
         if next.is_some() {
             return Ok(Vec::new());
         }
-        self.last = None;
+        self.last_epoch = None;
         self.lost = Vec::new();
         Ok(vec![What::Restart(log.start)])
     }
 
-    /// Searches for the end of the damaged records at the start of `left`. Returns the batch that stands for them.
-    async fn skip_damage(&mut self, replicas: &Reach<'_>, left: Range<Offset>) -> Result<Batch, CopyError> {
+    /// Searches for the end of the damaged records at the start of `remaining`. Returns the batch that stands for them.
+    async fn skip_damage(
+        &mut self,
+        client: &ReplicaClient<'_>,
+        remaining: Range<Offset>,
+    ) -> Result<Batch, CopyError> {
         let waited =
-            self.failing_since.map(|since| replicas.client.now().saturating_since(since)).unwrap_or_default();
-        if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
+            self.failing_since.map(|since| client.cluster.now().saturating_since(since)).unwrap_or_default();
+        if self.lost.is_empty() && waited < REPAIR_WAIT.min(client.cluster.patience() / 2) {
             return Err(CopyError::Damaged);
         }
-        let mut end = left.start.next();
-        let limit = left.end.min(left.start.plus(PROBES_MAX));
+        let mut end = remaining.start.next();
+        let limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
-        let mut epoch = if limit < left.end { FIRST_EPOCH } else { replicas.of.epoch };
+        let mut epoch = if limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
         while end < limit {
-            match replicas.read(end, 1).await? {
+            match client.read(end, 1).await? {
                 ReadOutcome::Damaged => end = end.next(),
                 ReadOutcome::Batches(batches) => {
-                    let sound = batches.first().filter(|batch| batch.first == end);
-                    epoch = sound.ok_or(CopyError::NoLongerDamaged)?.epoch;
+                    let intact = batches.first().filter(|batch| batch.first == end);
+                    epoch = intact.ok_or(CopyError::NoLongerDamaged)?.epoch;
                     break;
                 }
                 ReadOutcome::OutOfRange => return Err(CopyError::Missing),
             }
         }
-        let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
-        self.lost.push(earlier.map_or(left.start, |earlier| earlier.start)..end);
-        let count = saturating_u32(end.value() - left.start.value());
-        let epoch = self.last.unwrap_or(epoch);
+        let earlier = self.lost.pop_if(|earlier| earlier.end == remaining.start);
+        self.lost.push(earlier.map_or(remaining.start, |earlier| earlier.start)..end);
+        let count = saturating_u32(end.value() - remaining.start.value());
+        let epoch = self.last_epoch.unwrap_or(epoch);
         let time = WallSeconds::UNKNOWN;
-        Ok(Batch { first: left.start, epoch, count, stamp: None, time, records: Bytes::new() })
+        Ok(Batch { first: remaining.start, epoch, count, stamp: None, time, records: Bytes::new() })
     }
 }
 
-impl Reach<'_> {
+impl ReplicaClient<'_> {
     /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
     async fn offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
-        match self.ask(&self.of.leader, PartitionRequest::Offsets).await? {
+        match self.request(&self.replicas.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
             Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
             Err(PartitionRequestError::NotAvailable) => Ok(None),
-            Err(error) => Err(CopyError::Refused(self.of.leader.clone(), error)),
+            Err(error) => Err(CopyError::Refused(self.replicas.leader.clone(), error)),
         }
     }
 
     /// Returns the start of the leader's log.
     async fn start(&self) -> Result<Offset, CopyError> {
-        let answer = self.ask(&self.of.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
+        let answer =
+            self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
         start_in(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected(),
-            Err(error) => CopyError::Refused(self.of.leader.clone(), error),
+            Err(error) => CopyError::Refused(self.replicas.leader.clone(), error),
         })
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
     async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let found = self.read_at(&self.of.leader, from, bytes).await?;
-        if !matches!(found, ReadOutcome::Damaged) {
-            return Ok(found);
+        let outcome = self.read_at(&self.replicas.leader, from, bytes).await?;
+        if !matches!(outcome, ReadOutcome::Damaged) {
+            return Ok(outcome);
         }
         let mut failure = None;
-        for follower in &self.of.followers {
+        for follower in &self.replicas.followers {
             match self.read_at(follower, from, bytes).await {
-                Ok(sound @ ReadOutcome::Batches(_)) => return Ok(sound),
+                Ok(intact @ ReadOutcome::Batches(_)) => return Ok(intact),
                 Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}
                 Err(error) => failure = Some(error),
             }
         }
-        failure.map_or(Ok(found), Err)
+        failure.map_or(Ok(outcome), Err)
     }
 
     async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.of.leader };
-        match self.ask(address, PartitionRequest::Consume(consume)).await? {
+        let consume =
+            Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.replicas.leader };
+        match self.request(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
                 batches
@@ -256,13 +271,14 @@ impl Reach<'_> {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-    async fn ask(
+    async fn request(
         &self,
         address: &PeerName,
         ask: PartitionRequest,
     ) -> Result<Result<Answer, PartitionRequestError>, CopyError> {
-        let request = Request::Ask { partition: self.of.partition, epoch: Some(self.of.epoch), ask };
-        match self.client.request(address, request).await? {
+        let request =
+            Request::Ask { partition: self.replicas.partition, epoch: Some(self.replicas.epoch), ask };
+        match self.cluster.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
             _ => Err(self.unexpected()),
@@ -270,7 +286,7 @@ impl Reach<'_> {
     }
 
     fn unexpected(&self) -> CopyError {
-        CopyError::Unexpected(self.of.leader.clone())
+        CopyError::Unexpected(self.replicas.leader.clone())
     }
 }
 
@@ -320,8 +336,8 @@ mod tests {
         tokio::time::advance(REPAIR_WAIT).await;
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));
-        let of = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 };
-        copy.step(&Reach { client: &client, of }).await
+        let replicas = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), bytes: 1 };
+        copy.step(&ReplicaClient { cluster: &client, replicas }).await
     }
 
     /// Returns a copy that has begun in epoch 3, and no longer waits for a repair.

@@ -76,8 +76,8 @@ pub(crate) async fn copy(
     sink: &mut dyn Sink,
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
-    let (includes, before) = client.metadata().await?;
-    let export = state::Export::begin(client, includes).await?;
+    let (index_min, initial_metadata) = client.metadata().await?;
+    let export = state::Export::begin(client, index_min).await?;
     let owner = Owner { cluster: client.name(), node: export.source.node };
     let last = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
@@ -87,7 +87,7 @@ pub(crate) async fn copy(
     copied?;
     let records::Copied { topics, partitions, gaps } =
         records::copy(client, last, on_gap, &mut output).await?;
-    let deleted = before.topics().filter(|(id, _)| !topics.contains(id));
+    let deleted = initial_metadata.topics().filter(|(id, _)| !topics.contains(id));
     let deleted_topics = deleted.map(|(_, topic)| topic.spec.name.clone()).collect();
     output.writer.put(&BackupFrame::Copied(topics, gaps.clone()))?;
     output.writer.end()?;

@@ -64,13 +64,13 @@ pub(super) async fn copy(
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
     let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES.0, READ_BYTES.1);
     let (ready, running, stalled, deleted, gaps) = Default::default();
-    let mut copying =
+    let mut copier =
         RecordCopier { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
     for partition in all.iter() {
-        copying.queue(LogCopy::new(*partition));
+        copier.queue(LogCopy::new(*partition));
     }
-    copying.run(output).await?;
-    let RecordCopier { deleted, mut gaps, .. } = copying;
+    copier.run(output).await?;
+    let RecordCopier { deleted, mut gaps, .. } = copier;
     topics.retain(|topic| !deleted.contains(topic));
     gaps.retain(|gap| topics.contains(&gap.partition.topic));
     let (kept, removed): (Vec<PartitionId>, Vec<PartitionId>) =
@@ -84,17 +84,17 @@ pub(super) async fn copy(
 
 impl RecordCopier<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
-        let mut refreshes_at = self.client.now();
+        let mut next_refresh_at = self.client.now();
         loop {
             while self.running.len() < READS_MAX
                 && let Some((_, copy)) = self.ready.pop_first()
             {
                 self.begin_step(copy)?;
             }
-            if !self.stalled.is_empty() && (self.running.is_empty() || refreshes_at <= self.client.now()) {
-                self.client.sleep(refreshes_at.saturating_since(self.client.now())).await;
+            if !self.stalled.is_empty() && (self.running.is_empty() || next_refresh_at <= self.client.now()) {
+                self.client.sleep(next_refresh_at.saturating_since(self.client.now())).await;
                 self.metadata = self.client.metadata().await?.1;
-                refreshes_at = self.client.now() + REFRESH_INTERVAL;
+                next_refresh_at = self.client.now() + REFRESH_INTERVAL;
                 for copy in core::mem::take(&mut self.stalled) {
                     self.queue(copy);
                 }
@@ -106,7 +106,7 @@ impl RecordCopier<'_> {
             match first_of(&mut self.running).await? {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
-                    self.continue_with(copy)?;
+                    self.on_progress(copy)?;
                     changes
                         .into_iter()
                         .try_for_each(|what| output.writer.change(Change { partition, what }))?;
@@ -143,10 +143,10 @@ impl RecordCopier<'_> {
         Ok(())
     }
 
-    fn continue_with(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
+    fn on_progress(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
         copy.failing_since = None;
         if copy.is_complete() || (self.on_gap == OnGap::Fail && !copy.lost.is_empty()) {
-            return self.note_damage(copy);
+            return self.record_damage(copy);
         }
         self.queue(copy);
         Ok(())
@@ -160,13 +160,13 @@ impl RecordCopier<'_> {
             return Ok(());
         }
         let gap = Gap::to_end(&self.metadata, copy.partition, copy.next(), error.to_string());
-        self.note_damage(copy)?;
-        self.on_gap.note(&mut self.gaps, gap)
+        self.record_damage(copy)?;
+        self.on_gap.record(&mut self.gaps, gap)
     }
 
-    fn note_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
+    fn record_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         let mut damaged =
             copy.lost.into_iter().map(|offsets| Gap::damaged(&self.metadata, copy.partition, offsets));
-        damaged.try_for_each(|gap| self.on_gap.note(&mut self.gaps, gap))
+        damaged.try_for_each(|gap| self.on_gap.record(&mut self.gaps, gap))
     }
 }

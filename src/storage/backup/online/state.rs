@@ -17,10 +17,10 @@ use crate::raft::{HardState, Snapshot};
 use crate::storage::backup::format::{BackupFrame, Head};
 
 /// Timeout of a short request, after which another node is tried.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a read is retried. A node that restarts has lost the export anyway.
-const RETRIES_FOR: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An export that a node has begun.
 pub(super) struct Export<'a> {
@@ -31,13 +31,13 @@ pub(super) struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Begins an export on any node that supports it and has the entry at `includes`.
+    /// Begins an export on any node that supports it and has the entry at `index_min`.
     pub(super) async fn begin(
         client: &dyn Cluster,
-        includes: LogIndex,
+        index_min: LogIndex,
     ) -> Result<Export<'_>, OnlineBackupError> {
         let key = client.draw_key();
-        let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes }));
+        let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
         let mut call = Call::new(&request, client.now() + client.patience());
         let mut outdated = None;
         let error = loop {
@@ -46,10 +46,11 @@ impl Export<'_> {
                 Ok(address) => address,
                 Err(error) => break error,
             };
-            let outcome = ask_if_supported(client, &address, request.clone()).await.unwrap_or_else(|| {
-                outdated = Some(address.clone());
-                Err(Failure::Refused("it does not support backups".to_owned()))
-            });
+            let outcome =
+                request_if_supported(client, &address, request.clone()).await.unwrap_or_else(|| {
+                    outdated = Some(address.clone());
+                    Err(Failure::Refused("it does not support backups".to_owned()))
+                });
             let next = call.answered(client.now(), &address, outcome, &mut client.nodes());
             match next {
                 Next::Done(Ok(reply)) => {
@@ -65,7 +66,7 @@ impl Export<'_> {
                     };
                 }
                 Next::Done(Err(error)) => break error,
-                Next::AtOnce | Next::Pause => client.sleep(PAUSE).await,
+                Next::AtOnce | Next::Pause => client.sleep(RETRY_DELAY).await,
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
@@ -86,7 +87,7 @@ impl Export<'_> {
         output.writer.put(&BackupFrame::OfCluster)?;
         let interrupted = |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
         while let Some(part) = self.read_part(&mut number).await.map_err(interrupted)? {
-            let piece = match part {
+            let frame = match part {
                 StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
                 StatePart::Entries(entries) => BackupFrame::Entries(entries),
                 StatePart::Database(bytes) => {
@@ -94,7 +95,7 @@ impl Export<'_> {
                     BackupFrame::Database(bytes)
                 }
             };
-            output.writer.put(&piece)?;
+            output.writer.put(&frame)?;
             output.flush().await?;
         }
         Ok(head.iter().try_for_each(|head| output.writer.put(head))?)
@@ -103,7 +104,8 @@ impl Export<'_> {
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
     pub(super) async fn end(self) {
         let request = NodeRequest::Export(self.key, ExportRequest::End).into();
-        let _ = self.client.attempt(&self.address, request, ATTEMPT.min(self.client.patience())).await;
+        let _ =
+            self.client.attempt(&self.address, request, ATTEMPT_TIMEOUT.min(self.client.patience())).await;
     }
 
     /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
@@ -126,31 +128,31 @@ impl Export<'_> {
     }
 
     async fn read_fragment(&self, number: u64) -> Result<Reply, String> {
-        let mut gives_up_at = None;
+        let mut deadline = None;
         loop {
             let request = NodeRequest::Export(self.key, ExportRequest::Read(number)).into();
-            let (reason, patience) = match self.client.request(&self.address, request).await {
+            let (reason, timeout) = match self.client.request(&self.address, request).await {
                 // The node may still be reading for an earlier attempt.
                 Ok(Reply::Rejected(Rejection::Busy)) => (Rejection::Busy.to_string(), self.client.patience()),
                 Ok(Reply::Rejected(rejection)) => return Err(rejection.to_string()),
                 Ok(reply) => return Ok(reply),
-                Err(error) => (error.to_string(), RETRIES_FOR),
+                Err(error) => (error.to_string(), RETRY_TIMEOUT),
             };
-            if self.client.now() >= *gives_up_at.get_or_insert(self.client.now() + patience) {
+            if self.client.now() >= *deadline.get_or_insert(self.client.now() + timeout) {
                 return Err(reason);
             }
-            self.client.sleep(PAUSE).await;
+            self.client.sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Sends a request about an export. Returns `None` if the node runs an earlier version.
-async fn ask_if_supported(
+async fn request_if_supported(
     client: &dyn Cluster,
     address: &PeerName,
     request: Request,
 ) -> Option<Result<Reply, Failure>> {
-    let timeout = ATTEMPT.min(client.patience());
+    let timeout = ATTEMPT_TIMEOUT.min(client.patience());
     // A node that reports no health would pass an unknown request to its state machine.
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) => drop(Health::of_reply(&reply)?),

@@ -20,15 +20,15 @@ use crate::partition::replica::io::Stamp;
 /// Length at which a block is full, in bytes. A read decodes whole blocks.
 const BLOCK_BYTES: usize = 4000;
 /// Approximate memory for an empty block and its place in the map, in bytes.
-const EMPTY_BYTES: usize = 250;
+const EMPTY_BLOCK_BYTES: usize = 250;
 /// Maximum size of an empty block in a trailer, with a section of its own, in bytes.
 const STORED_BLOCK_BYTES_MAX: usize = 80;
-/// Maximum size of a [`Packed`], in bytes.
+/// Maximum size of a [`PackedPosition`], in bytes.
 const PACKED_BYTES_MAX: usize = 52;
 
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
-pub(super) struct Heads {
+pub(super) struct BatchPositions {
     blocks: SortedMap<PartitionId, Vec<Block>>,
     bytes: usize,
     /// Upper bound on their size in a trailer, in bytes.
@@ -48,48 +48,48 @@ struct Block {
     first: Offset,
     end: Offset,
     epoch: LeaderEpoch,
-    /// A [`Packed`] for each batch.
+    /// A [`PackedPosition`] for each batch.
     #[serde(serialize_with = "codec::bytes")]
     encoded: Vec<u8>,
 }
 
 /// Number of records, stamp and time of a batch, and the length, offset and fingerprint of its payload.
-type Packed = (u32, Option<Stamp>, WallSeconds, u32, u64, Fingerprint);
+type PackedPosition = (u32, Option<Stamp>, WallSeconds, u32, u64, Fingerprint);
 
-impl Heads {
+impl BatchPositions {
     /// Returns some consecutive batches of a stretch, from the one that contains `from`. Returns none if that one is missing.
     pub(super) fn find(
         &self,
         partition: PartitionId,
-        stretch: &LogExtent,
+        extent: &LogExtent,
         from: Offset,
     ) -> Vec<Entry<PayloadLocation>> {
-        let mut end = stretch.end;
-        for block in self.of(partition, stretch).rev() {
+        let mut end = extent.end;
+        for block in self.blocks_of(partition, extent).rev() {
             if from < block.first {
                 end = end.min(block.first);
             } else if from < block.end {
-                return block.unpack(stretch.segment, from, end);
+                return block.unpack(extent.segment, from, end);
             }
         }
         Vec::new()
     }
 
     /// Returns the offset after missing records that begin at `from`.
-    pub(super) fn end_of_gap(&self, partition: PartitionId, stretch: &LogExtent, from: Offset) -> Offset {
-        let later = self.of(partition, stretch).map(|block| block.first).filter(|first| from < *first);
-        later.fold(stretch.end, Offset::min)
+    pub(super) fn end_of_gap(&self, partition: PartitionId, extent: &LogExtent, from: Offset) -> Offset {
+        let later = self.blocks_of(partition, extent).map(|block| block.first).filter(|first| from < *first);
+        later.fold(extent.end, Offset::min)
     }
 
     /// Returns the offsets in a stretch whose batches are missing or have no payload.
-    pub(super) fn lost(&self, partition: PartitionId, stretch: &LogExtent) -> Vec<Range<Offset>> {
+    pub(super) fn lost(&self, partition: PartitionId, extent: &LogExtent) -> Vec<Range<Offset>> {
         let mut lost = Vec::new();
-        let mut from = stretch.first;
-        while from < stretch.end {
-            let found = self.find(partition, stretch, from);
-            let end = found.last().map_or_else(|| self.end_of_gap(partition, stretch, from), Entry::end);
-            lost.extend(found.is_empty().then_some(from..end));
-            let placeholders = found.iter().filter(|entry| entry.length == 0);
+        let mut from = extent.first;
+        while from < extent.end {
+            let batches = self.find(partition, extent, from);
+            let end = batches.last().map_or_else(|| self.end_of_gap(partition, extent, from), Entry::end);
+            lost.extend(batches.is_empty().then_some(from..end));
+            let placeholders = batches.iter().filter(|entry| entry.length == 0);
             lost.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
             from = end;
         }
@@ -98,8 +98,12 @@ impl Heads {
 
     /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
     /// lost.
-    fn of(&self, partition: PartitionId, stretch: &LogExtent) -> impl DoubleEndedIterator<Item = &Block> {
-        self.blocks.get(&partition).into_iter().flatten().filter(|block| block.epoch == stretch.epoch)
+    fn blocks_of(
+        &self,
+        partition: PartitionId,
+        extent: &LogExtent,
+    ) -> impl DoubleEndedIterator<Item = &Block> {
+        self.blocks.get(&partition).into_iter().flatten().filter(|block| block.epoch == extent.epoch)
     }
 
     /// Returns the approximate memory that the positions take, in bytes.
@@ -107,9 +111,9 @@ impl Heads {
         self.bytes
     }
 
-    /// Returns an upper bound on the size of the trailer after `more` further batches, in bytes.
-    pub(super) fn trailer_bytes(&self, more: usize) -> usize {
-        self.stored_bytes + more * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
+    /// Returns an upper bound on the size of the trailer after `more_batches` further batches, in bytes.
+    pub(super) fn trailer_bytes(&self, more_batches: usize) -> usize {
+        self.stored_bytes + more_batches * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
     }
 
     /// Iterates over the partitions in ascending order, each with its encoded blocks.
@@ -118,27 +122,36 @@ impl Heads {
     }
 
     /// Decodes the positions of one partition.
-    pub(super) fn decode(partition: PartitionId, encoded: &[u8]) -> Option<Heads> {
+    pub(super) fn decode(partition: PartitionId, encoded: &[u8]) -> Option<BatchPositions> {
         let blocks: Vec<Block> = codec::decode_state(encoded).ok()?;
-        let bytes = encoded.len() + blocks.len() * EMPTY_BYTES;
-        Some(Heads { blocks: SortedMap::from([(partition, blocks)]), bytes, ..Heads::default() })
+        let bytes = encoded.len() + blocks.len() * EMPTY_BLOCK_BYTES;
+        Some(BatchPositions {
+            blocks: SortedMap::from([(partition, blocks)]),
+            bytes,
+            ..BatchPositions::default()
+        })
     }
 
     /// Adds the next batch of a log.
-    pub(super) fn note(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>, payload: &[u8]) {
+    pub(super) fn add_batch(
+        &mut self,
+        partition: PartitionId,
+        entry: &Entry<PayloadLocation>,
+        payload: &[u8],
+    ) {
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
         self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
         let continues =
             |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;
         let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
-            self.bytes += EMPTY_BYTES;
+            self.bytes += EMPTY_BLOCK_BYTES;
             self.stored_bytes += STORED_BLOCK_BYTES_MAX;
             Block { first, end: first, epoch, encoded: Vec::new() }
         });
         let capacity_before = block.encoded.capacity();
         let length_before = block.encoded.len();
-        let packed: Packed = (count, stamp, time, length, records.at, Fingerprint::of(payload));
+        let packed: PackedPosition = (count, stamp, time, length, records.at, Fingerprint::of(payload));
         codec::encode_into(&packed, &mut block.encoded);
         self.bytes += block.encoded.capacity() - capacity_before;
         self.stored_bytes += block.encoded.len() - length_before;
@@ -152,19 +165,19 @@ impl Block {
     fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
         let mut first = self.first;
         let mut rest = &self.encoded[..];
-        let mut found = Vec::new();
+        let mut batches = Vec::new();
         while first < end.min(self.end) {
             let ((count, stamp, time, length, at, fingerprint), used) =
-                codec::decode_prefix::<Packed>(rest).expect("it was encoded here");
+                codec::decode_prefix::<PackedPosition>(rest).expect("it was encoded here");
             let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
             let records = PayloadLocation { segment, at, length, fingerprint };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
             first = entry.end();
             rest = &rest[used..];
             if from < first {
-                found.push(entry);
+                batches.push(entry);
             }
         }
-        found
+        batches
     }
 }

@@ -18,18 +18,18 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// A backend that writes its content again before the first read.
 #[derive(Debug)]
-pub(super) struct Settled<B> {
+pub(super) struct RewritingBackend<B> {
     backend: B,
-    is_settled: AtomicBool,
+    is_rewritten: AtomicBool,
 }
 
-impl<B: StorageBackend> Settled<B> {
-    pub(super) fn new(backend: B) -> Settled<B> {
-        Settled { backend, is_settled: AtomicBool::new(false) }
+impl<B: StorageBackend> RewritingBackend<B> {
+    pub(super) fn new(backend: B) -> RewritingBackend<B> {
+        RewritingBackend { backend, is_rewritten: AtomicBool::new(false) }
     }
 
-    fn settle(&self) -> io::Result<()> {
-        if self.is_settled.load(Ordering::Acquire) {
+    fn rewrite_once(&self) -> io::Result<()> {
+        if self.is_rewritten.load(Ordering::Acquire) {
             return Ok(());
         }
         let end = self.backend.len()?;
@@ -42,19 +42,19 @@ impl<B: StorageBackend> Settled<B> {
             at += to_u64(length);
         }
         self.backend.sync_data()?;
-        self.is_settled.store(true, Ordering::Release);
+        self.is_rewritten.store(true, Ordering::Release);
         Ok(())
     }
 }
 
 /// redb takes its locks before it reads anything, so the content is written only under the lock.
-impl<B: StorageBackend> StorageBackend for Settled<B> {
+impl<B: StorageBackend> StorageBackend for RewritingBackend<B> {
     fn len(&self) -> io::Result<u64> {
         self.backend.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.settle()?;
+        self.rewrite_once()?;
         self.backend.read(offset, out)
     }
 
@@ -142,7 +142,7 @@ mod tests {
         let file = CachedFile::default();
         file.set_len(to_u64(length)).unwrap();
         file.cache.write(0, &vec![7; length]).unwrap();
-        let settled = Settled::new(file);
+        let settled = RewritingBackend::new(file);
         settled.read(0, &mut [0]).unwrap();
         let mut on_disk = vec![0; length];
         settled.backend.disk.read(0, &mut on_disk).unwrap();

@@ -1,0 +1,193 @@
+//! Cache of the batch positions of recently read segments. Positions that were evicted are read again.
+
+use std::collections::VecDeque;
+use std::io;
+
+use super::content::{LoadedSegment, SegmentError};
+use super::current::FullSegment;
+use super::folder::AnyFolder;
+use super::logs::PayloadLocation;
+use super::positions::BatchPositions;
+use super::spares::segment_name;
+use crate::base::id::PartitionId;
+use crate::base::sorted_map::SortedMap;
+use crate::partition::log::Entry;
+use crate::storage::folder::is_lost;
+
+/// Maximum number of sections of trailers that are kept.
+const SECTIONS_MAX: usize = 64;
+/// Their maximum share of the cache's limit, as a divisor.
+const SECTIONS_SHARE: usize = 8;
+
+/// Batch positions of recently read segments.
+#[derive(Debug)]
+pub(super) struct PositionCache {
+    /// Positions in each segment, with the time of the last read.
+    segments: SortedMap<u64, (u64, BatchPositions)>,
+    /// Positions of single partitions from [trailers](super::trailer), the oldest first.
+    sections: VecDeque<(u64, PartitionId, BatchPositions)>,
+    clock: u64,
+    bytes_max: usize,
+}
+
+impl PositionCache {
+    pub(super) fn new(bytes_max: usize) -> PositionCache {
+        PositionCache { segments: SortedMap::new(), sections: VecDeque::new(), clock: 0, bytes_max }
+    }
+
+    /// Adds the segment that receives records from now on. It is not evicted, because its trailer is yet to be written.
+    pub(super) fn add_current(&mut self, segment: u64, positions: BatchPositions) {
+        self.segments.insert(segment, (self.clock, positions));
+        self.evict(segment);
+    }
+
+    /// Adds a batch that was just written.
+    pub(super) fn add_batch(
+        &mut self,
+        partition: PartitionId,
+        entry: &Entry<PayloadLocation>,
+        payload: &[u8],
+    ) {
+        if let Some((_, positions)) = self.segments.get_mut(&entry.records.segment) {
+            positions.add_batch(partition, entry, payload);
+        }
+    }
+
+    /// Forgets a segment.
+    pub(super) fn remove(&mut self, segment: u64) {
+        self.segments.remove(&segment);
+        self.sections.retain(|(number, ..)| *number != segment);
+    }
+
+    /// Returns the positions of all batches in a segment, if they are cached.
+    pub(super) fn get(&self, segment: u64) -> Option<&BatchPositions> {
+        self.segments.get(&segment).map(|(_, positions)| positions)
+    }
+
+    /// Returns the positions of a partition's batches from the trailer of a segment, if they are cached.
+    pub(super) fn section(&self, segment: u64, partition: PartitionId) -> Option<&BatchPositions> {
+        let found = self.sections.iter().find(|(number, id, _)| *number == segment && *id == partition);
+        found.map(|(.., positions)| positions)
+    }
+
+    pub(super) fn add_section(&mut self, segment: u64, partition: PartitionId, positions: BatchPositions) {
+        let mut bytes: usize = self.sections.iter().map(|(.., positions)| positions.bytes()).sum();
+        while (self.sections.len() >= SECTIONS_MAX || bytes > self.bytes_max / SECTIONS_SHARE)
+            && let Some((.., oldest)) = self.sections.pop_front()
+        {
+            bytes -= oldest.bytes();
+        }
+        self.sections.push_back((segment, partition, positions));
+    }
+
+    pub(super) fn contains(&self, segment: u64) -> bool {
+        self.segments.contains_key(&segment)
+    }
+
+    /// Returns whether the last scan of a segment has found invalid records.
+    pub(super) fn has_damage(&self, segment: u64) -> bool {
+        self.get(segment).is_some_and(|positions| positions.has_damage)
+    }
+
+    /// Returns the batch positions of a segment, and scans its file if necessary.
+    pub(super) fn get_or_scan(
+        &mut self,
+        folder: &dyn AnyFolder,
+        owner: u64,
+        full: &FullSegment,
+    ) -> io::Result<&BatchPositions> {
+        let segment = full.number;
+        self.clock += 1;
+        if !self.contains(segment) {
+            let positions = scan(folder, owner, full)?;
+            self.segments.insert(segment, (self.clock, positions));
+            self.evict(segment);
+        }
+        let (time, positions) = self.segments.entry(segment).or_default();
+        *time = self.clock;
+        Ok(positions)
+    }
+
+    /// Evicts the least recently read segments until the cache fits, but never `pinned` or the newest one.
+    fn evict(&mut self, pinned: u64) {
+        let bytes = |all: &SortedMap<u64, (u64, BatchPositions)>| {
+            all.values().map(|(_, positions)| positions.bytes()).sum::<usize>()
+        };
+        let mut cached_bytes = bytes(&self.segments);
+        while cached_bytes > self.bytes_max {
+            let others = self.segments.iter().rev().skip(1).rev().filter(|(segment, _)| **segment != pinned);
+            let Some(oldest) = others.min_by_key(|(_, (time, _))| *time).map(|(segment, _)| *segment) else {
+                break;
+            };
+            cached_bytes -= self.segments.remove(&oldest).map_or(0, |(_, positions)| positions.bytes());
+        }
+        metrics::gauge!("rivven_record_index_bytes")
+            .set(u32::try_from(cached_bytes).map_or(f64::MAX, f64::from));
+    }
+}
+
+/// Reads a segment, and finds its batches.
+pub(super) fn scan(folder: &dyn AnyFolder, owner: u64, full: &FullSegment) -> io::Result<BatchPositions> {
+    let mut loaded = LoadedSegment::load(folder, full.number, owner);
+    let has_lost_sectors = matches!(&loaded, Err(SegmentError::System(error)) if is_lost(error));
+    if has_lost_sectors {
+        loaded = LoadedSegment::load_zeroing_lost(folder, &segment_name(full.number), full.number, owner);
+    }
+    let mut positions = BatchPositions::default();
+    match loaded {
+        Ok(content) => positions = scan_content(content, full.end),
+        Err(SegmentError::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(
+            SegmentError::System(_) | SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_),
+        ) => positions.has_holes = true,
+    }
+    positions.has_holes |= has_lost_sectors;
+    positions.has_damage |= positions.has_holes;
+    Ok(positions)
+}
+
+/// Finds the batches in the confirmed records before `end`. Those with a damaged payload become placeholders.
+pub(super) fn scan_content(mut content: LoadedSegment, end: u64) -> BatchPositions {
+    let mut positions = BatchPositions::default();
+    let hole = content.scan(end, |decoded, bytes| {
+        positions.has_damage |= !decoded.damaged.is_empty();
+        for change in decoded.changes() {
+            let Some((partition, entry)) = change.batch() else { continue };
+            let length = if decoded.has_lost(entry) { 0 } else { entry.length };
+            let payload = bytes.get(entry.records.range()).unwrap_or_default();
+            positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
+        }
+    });
+    positions.has_holes = hole.is_some();
+    positions.has_damage |= positions.has_holes;
+    positions.corrections = content.corrections;
+    positions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{LeaderEpoch, Offset, TopicId};
+    use crate::base::time::WallSeconds;
+
+    #[test]
+    fn cache_stays_within_its_memory_limit() {
+        // The positions of a segment take 1274 bytes.
+        let mut position_cache = PositionCache::new(3000);
+        for segment in 1..=5 {
+            position_cache.add_current(segment, BatchPositions::default());
+            for first in 0..90 {
+                let first = Offset::new(segment * 90 + first);
+                let epoch = LeaderEpoch::new(1);
+                let records = PayloadLocation::new(segment, 0, 100);
+                let entry =
+                    Entry { first, epoch, count: 1, stamp: None, time: WallSeconds(1), length: 100, records };
+                let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+                position_cache.add_batch(partition, &entry, &[]);
+            }
+        }
+        position_cache.add_current(6, BatchPositions::default());
+        let kept: Vec<u64> = position_cache.segments.keys().copied().collect();
+        assert_eq!(kept, [4, 5, 6]);
+    }
+}
