@@ -468,9 +468,10 @@ impl Formation {
                         repairs: false,
                     }));
                 }
-                let Some(initial_voters) = initial_voters?.filter(|_| self.may_pledge) else {
+                let Some(initial_voters) = initial_voters? else { return Ok(None) };
+                if !self.may_pledge {
                     return Ok(None);
-                };
+                }
                 let agreed = self.all_list_same_voters(&initial_voters)?;
                 if self.now < self.listens_until {
                     return match self.addressed_by {

@@ -47,9 +47,8 @@ impl Lookahead {
         if command.is_empty() && ticket.number == Ticket::END {
             *expiry = None;
         }
-        let (Some(expires), Some(session)) = (expiry, sessions.open.get(&ticket.session)) else {
-            return false;
-        };
+        let Some(session) = sessions.open.get(&ticket.session) else { return false };
+        let Some(expires) = expiry else { return false };
         if session.expires.max(*expires) <= self.time {
             return false;
         }
