@@ -61,8 +61,9 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let end = self.extend(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
         let is_quiet = may_be_quiet && start <= self.time + QUIET_BYTES && !self.waiting.contains_key(&flow);
-        let leaves = if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
-        let turn = (leaves, self.serial);
+        let finish_time =
+            if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
+        let turn = (finish_time, self.serial);
         *self.waiting.entry(flow).or_default() += 1;
         self.starts.insert((start, self.serial));
         self.items.insert(turn, (flow, start..end, item));

@@ -37,13 +37,13 @@ pub(crate) const PIECES: usize = 8;
 /// Longest time over which acknowledgements are counted.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 /// Time that a period has beyond a known round trip. It exceeds the queue that a competing flow usually builds.
-const QUEUE: Duration = Duration::from_millis(350);
+const QUEUEING_DELAY: Duration = Duration::from_millis(350);
 
 /// The number of bytes that may be in flight to or from one peer.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Window {
     /// Start of the current period.
-    began: Instant,
+    period_start: Instant,
     /// Bytes acknowledged in the current period.
     current: usize,
     /// Bytes acknowledged per period before that.
@@ -55,12 +55,13 @@ pub(crate) struct Window {
 impl Window {
     /// Counts bytes that have arrived.
     pub(crate) fn acknowledge(&mut self, now: Instant, bytes: usize) {
-        let elapsed = now.saturating_since(self.began);
-        let period = self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUE));
+        let elapsed = now.saturating_since(self.period_start);
+        let period =
+            self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUEING_DELAY));
         if elapsed >= period {
             let rate = u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
             *self = Window {
-                began: now,
+                period_start: now,
                 current: 0,
                 previous: usize::try_from(rate).unwrap_or(usize::MAX),
                 ..*self
@@ -71,8 +72,8 @@ impl Window {
 
     /// Notes the time from a request to its reply.
     #[cfg(any(test, feature = "quic-base"))]
-    pub(crate) fn note_round_trip(&mut self, took: Duration) {
-        self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
+    pub(crate) fn record_round_trip(&mut self, sample: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(sample, |shortest| shortest.min(sample)));
     }
 
     /// Returns the shortest round trip, or zero.
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn window_with_a_known_round_trip_holds_a_shorter_queue() {
         let mut window = settled_on(2_500_000);
-        window.note_round_trip(Duration::from_millis(50));
+        window.record_round_trip(Duration::from_millis(50));
         for step in 1..=100 {
             window.acknowledge(Instant::ORIGIN + Duration::from_millis(10_000 + 50 * step), 125_000);
         }

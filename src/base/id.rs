@@ -261,13 +261,13 @@ impl FromStr for PeerName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<PeerName, NameError> {
-        let wrong = || NameError::Peer(redact(text));
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-        let port: u16 = port.parse().map_err(|_| wrong())?;
+        let invalid = || NameError::Peer(redact(text));
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
+        let port: u16 = port.parse().map_err(|_| invalid())?;
         let bracketed = host.starts_with('[') && host.ends_with(']');
         let host_fits = host.len() <= 255 && !host.is_empty() && !host.contains(char::is_whitespace);
         if port == 0 || !host_fits || (host.contains(':') && !bracketed) {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(PeerName(text.into()))
     }
@@ -325,8 +325,8 @@ mod tests {
     #[test]
     fn a_cluster_name_is_a_dns_label() {
         assert!("demo-1".parse::<ClusterName>().is_ok());
-        for wrong in ["", "Demo", "a.b", "-a", "a-", "a b", &"x".repeat(64)] {
-            assert_eq!(wrong.parse::<ClusterName>(), Err(NameError::Cluster(wrong.to_owned())));
+        for invalid in ["", "Demo", "a.b", "-a", "a-", "a b", &"x".repeat(64)] {
+            assert_eq!(invalid.parse::<ClusterName>(), Err(NameError::Cluster(invalid.to_owned())));
         }
     }
 
@@ -336,8 +336,8 @@ mod tests {
         assert_eq!((peer.host(), peer.port()), ("node2", 9093));
         let peer: PeerName = "[::1]:9093".parse().unwrap();
         assert_eq!((peer.host(), peer.port()), ("::1", 9093));
-        for wrong in ["node2", ":9093", "node2:", "node2:0", "node2:99999", "a b:1", "::1:9093"] {
-            assert_eq!(wrong.parse::<PeerName>(), Err(NameError::Peer(wrong.to_owned())));
+        for invalid in ["node2", ":9093", "node2:", "node2:0", "node2:99999", "a b:1", "::1:9093"] {
+            assert_eq!(invalid.parse::<PeerName>(), Err(NameError::Peer(invalid.to_owned())));
         }
     }
 }

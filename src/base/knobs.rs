@@ -125,8 +125,8 @@ mod lowered {
     impl FromIterator<(Knob, NonZeroU16)> for Knobs {
         fn from_iter<I: IntoIterator<Item = (Knob, NonZeroU16)>>(values: I) -> Knobs {
             let mut knobs = Knobs::default();
-            for (place, value) in knobs.0.iter_mut().zip(values) {
-                *place = Some(value);
+            for (slot, value) in knobs.0.iter_mut().zip(values) {
+                *slot = Some(value);
             }
             knobs
         }

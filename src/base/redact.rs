@@ -34,28 +34,28 @@ pub(crate) fn redact_path(path: &Path) -> PathBuf {
 
 /// Returns the part of `text` that looks like a key in PEM, base64, hexadecimal or DER.
 pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
-    let mut signs = Vec::new();
+    let mut matches = Vec::new();
     for marker in PEM_MARKERS {
-        signs.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
+        matches.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
     }
     let mut key_end = None;
     for word in words(text) {
         let letters = &text[word.clone()];
         let is_next_line = key_end.is_some_and(|end| is_line_break(&text[end..word.start]));
-        if is_encoded(letters) {
+        if looks_like_key(letters) {
             key_end = Some(word.end);
-            signs.push(word);
+            matches.push(word);
         } else if is_next_line && !letters.bytes().all(|byte| byte.is_ascii_lowercase()) {
             // The last line of a key can be too short to be recognized by itself.
-            signs.push(word);
+            matches.push(word);
         }
     }
     let binary = text.match_indices(is_binary);
     if binary.clone().count() >= BINARY_MIN {
-        signs.extend(binary.map(|(start, found)| start..start + found.len()));
+        matches.extend(binary.map(|(start, found)| start..start + found.len()));
     }
-    let start = signs.iter().map(|sign| sign.start).min()?;
-    let end = signs.iter().map(|sign| sign.end).max()?;
+    let start = matches.iter().map(|found| found.start).min()?;
+    let end = matches.iter().map(|found| found.end).max()?;
     Some(start..end)
 }
 
@@ -86,17 +86,17 @@ fn is_line_break(gap: &str) -> bool {
     gap.chars().all(|letter| letter.is_whitespace() || "\\rn\"',".contains(letter))
 }
 
-fn is_encoded(word: &str) -> bool {
+fn looks_like_key(word: &str) -> bool {
     let is_hexadecimal = |part: &[u8]| part.iter().all(u8::is_ascii_hexdigit);
     let is_path =
         word.matches('/').count() >= SLASHES_MIN && word.split('/').all(|name| name.len() <= NAME_LENGTH_MAX);
     word.contains(ED25519_PREFIX)
-        || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(is_random))
+        || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(looks_random))
         || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
 }
 
 /// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
-fn is_random(window: &[u8]) -> bool {
+fn looks_random(window: &[u8]) -> bool {
     let class = |byte: u8| {
         byte.is_ascii_alphanumeric().then_some((byte.is_ascii_uppercase(), byte.is_ascii_lowercase()))
     };

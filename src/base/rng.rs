@@ -191,7 +191,7 @@ impl Stream {
     /// Reads the next decision among `bound` choices from the tape, unless the tape has ended.
     fn tape_word(&mut self, bound: u64) -> Option<u64> {
         let tape = self.tape.as_mut()?;
-        let left = &tape.bytes[tape.read..];
+        let remaining = &tape.bytes[tape.read..];
         let width = if bound <= 1 << 8 {
             1
         } else if bound <= 1 << 16 {
@@ -199,9 +199,9 @@ impl Stream {
         } else {
             8
         };
-        let taken = left.len().min(width);
+        let taken = remaining.len().min(width);
         let mut word = [0; 8];
-        word[..taken].copy_from_slice(&left[..taken]);
+        word[..taken].copy_from_slice(&remaining[..taken]);
         tape.read += taken;
         (taken > 0).then(|| u64::from_le_bytes(word))
     }

@@ -47,7 +47,8 @@ impl ClientFile {
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         // A file that has lost its line breaks counts, too, so that its error is about PEM and not about YAML.
-        let has_section = |line: &str| line.split('#').next().is_some_and(|it| it.contains("-----BEGIN "));
+        let has_section =
+            |line: &str| line.split('#').next().is_some_and(|content| content.contains("-----BEGIN "));
         read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(has_section))
     }
 
@@ -75,7 +76,7 @@ impl ClientFile {
                 lineage =
                     Some(text.parse().map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
             }
-            for name in items(value_of(line, ADDRESSES).unwrap_or_default()) {
+            for name in list_items(value_of(line, ADDRESSES).unwrap_or_default()) {
                 // The name is checked as it is written, because a key in lower case would not be redacted.
                 let address = name.parse::<PeerName>().and_then(|_| name.to_ascii_lowercase().parse());
                 let address = address.map_err(|error| unreadable(path, format!("line {number}: {error}")))?;
@@ -107,15 +108,15 @@ impl ClientFile {
 }
 
 /// Splits a list, which may have the brackets and quotes of YAML. An IPv6 address never ends with its bracket.
-fn items(list: &str) -> impl Iterator<Item = &str> {
+fn list_items(list: &str) -> impl Iterator<Item = &str> {
     let inner = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     inner.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
 }
 
 /// Returns what follows the label at the beginning of a line, without a comment.
 fn value_of<'a>(line: &'a str, label: &str) -> Option<&'a str> {
-    let (found, value) = line.trim().split_at_checked(label.len())?;
-    value.split('#').next().filter(|_| found.eq_ignore_ascii_case(label))
+    let (prefix, value) = line.trim().split_at_checked(label.len())?;
+    value.split('#').next().filter(|_| prefix.eq_ignore_ascii_case(label))
 }
 
 impl Client {

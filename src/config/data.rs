@@ -3,7 +3,7 @@
 use std::io;
 
 use super::file::NodeFile;
-use super::layout::{MARK, SET_ASIDE, has_store};
+use super::layout::{MARKER, REMOVED_PREFIX, has_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::{FormationState, Founding};
@@ -40,13 +40,13 @@ impl NodeFile {
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
         let data = &self.runnable.data_dir;
-        let is_in_folder = self.path.with_file_name(MARK).exists();
+        let has_marker = self.path.with_file_name(MARKER).exists();
         let is_unmarked =
-            is_in_folder && *data == self.path.with_file_name("data") && !data.join(MARK).exists();
-        let is_stranded = self.founding() != Founding::Unrestricted
+            has_marker && *data == self.path.with_file_name("data") && !data.join(MARKER).exists();
+        let has_no_way_to_join = self.founding() != Founding::Unrestricted
             && self.settings.peers.is_empty()
-            && !self.is_new_founder();
-        (self.has_been_member() || is_unmarked || is_stranded)
+            && !self.is_new_initial_member();
+        (self.has_been_member() || is_unmarked || has_no_way_to_join)
             && has_store(data).is_ok_and(|has_store| !has_store)
     }
 
@@ -61,7 +61,7 @@ impl NodeFile {
             }
             (Err(error), _) => return DataState::Unusable(format!("{}: {error}", data.display())),
             (_, Err(StorageError::InUse { .. })) => return DataState::InUse,
-            _ if data.join(format!("{SET_ASIDE}{node}")).exists() => return DataState::Removed,
+            _ if data.join(format!("{REMOVED_PREFIX}{node}")).exists() => return DataState::Removed,
             (Ok(false), _) => return DataState::Empty,
             (Ok(true), Ok(folder)) => folder,
             (Ok(true), Err(error)) => return DataState::Unusable(error.to_string()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::file::Completed;
+use super::file::AppliedDefaults;
 use super::{NodeFile, NodeFileError, Settings, TlsPaths};
 use crate::base::id::PeerName;
 use crate::quic::own_address;
@@ -15,7 +15,7 @@ const CERTS: &str = "certs";
 impl Settings {
     /// Sets the data directory, the certificates and the advertised address, unless the file at `path` has them. The address
     /// is a wildcard until it is [derived](NodeFile::derive_address).
-    pub(super) fn complete(&mut self, path: &Path) -> Completed {
+    pub(super) fn apply_defaults(&mut self, path: &Path) -> AppliedDefaults {
         let node = self.node_id;
         self.data_dir.get_or_insert_with(|| path.with_file_name(format!("data-{node}")));
         let certs = self.tls.is_none().then(|| path.with_file_name(CERTS));
@@ -24,13 +24,13 @@ impl Settings {
             self.tls = Some(TlsPaths { ca: certs.join("ca.pem"), cert, key });
         }
         let derivation = self.advertise_address.is_none().then_some(Ok(()));
-        self.advertise_address.get_or_insert_with(|| name_of(self.bind_address));
-        Completed { derivation, certs }
+        self.advertise_address.get_or_insert_with(|| peer_name_of(self.bind_address));
+        AppliedDefaults { derivation, certs }
     }
 
     /// Describes the certificates that are not in their default places.
-    pub(super) fn missing_certificates(&self, completed: &Completed) -> Option<String> {
-        let (certs, tls) = completed.certs.as_ref().zip(self.tls.as_ref())?;
+    pub(super) fn missing_certificates(&self, applied_defaults: &AppliedDefaults) -> Option<String> {
+        let (certs, tls) = applied_defaults.certs.as_ref().zip(self.tls.as_ref())?;
         let missing = [&tls.ca, &tls.cert, &tls.key].into_iter().filter(|file| !file.exists());
         let missing = Vec::from_iter(missing.map(|file| file.display().to_string()));
         let name = self.name.as_ref().map_or("NAME", |name| name.as_str());
@@ -59,10 +59,10 @@ impl NodeFile {
         }
         let derived = own_address::derive(bind, &self.settings.peers, &members);
         if let Ok(address) = derived {
-            self.runnable.advertise_address = name_of(address);
-            self.settings.advertise_address = Some(name_of(address));
+            self.runnable.advertise_address = peer_name_of(address);
+            self.settings.advertise_address = Some(peer_name_of(address));
         }
-        self.completed.derivation = Some(derived.map(drop));
+        self.applied_defaults.derivation = Some(derived.map(drop));
     }
 
     /// Returns the address that the node advertises.
@@ -72,8 +72,8 @@ impl NodeFile {
     /// [`NodeFileError::NoOwnAddress`] if the file has none, and none could be derived. `runnable` then has a wildcard.
     pub fn own_address(&self) -> Result<&PeerName, NodeFileError> {
         let address = &self.runnable.advertise_address;
-        match &self.completed.derivation {
-            Some(Err(reason)) if *address == name_of(self.settings.bind_address) => {
+        match &self.applied_defaults.derivation {
+            Some(Err(reason)) if *address == peer_name_of(self.settings.bind_address) => {
                 Err(NodeFileError::NoOwnAddress(reason.to_string()))
             }
             Some(_) | None => Ok(address),
@@ -81,7 +81,7 @@ impl NodeFile {
     }
 }
 
-fn name_of(address: SocketAddr) -> PeerName {
+fn peer_name_of(address: SocketAddr) -> PeerName {
     let address = SocketAddr::new(address.ip(), address.port());
     address.to_string().parse().expect("an IP address with a port is a valid name")
 }

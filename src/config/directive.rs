@@ -62,9 +62,9 @@ impl Directive {
         if self.is_in(text) || text.contains('\0') {
             return String::new();
         }
-        let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
-        let start = if text.ends_with('\n') { "" } else { end };
-        format!("{start}{}. {}{end}", self.label, self.explanation)
+        let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
+        let separator = if text.ends_with('\n') { "" } else { line_ending };
+        format!("{separator}{}. {}{line_ending}", self.label, self.explanation)
     }
 }
 
@@ -74,9 +74,12 @@ mod tests {
 
     #[test]
     fn directive_is_found_after_each_kind_of_line_end() {
-        for end in ["\n", "\r\n", "\r"] {
-            assert!(ENROLLED.is_in(&format!("cluster:{end}  # rivven: enrolled{end}")), "{end:?}");
-            assert!(!ENROLLED.is_in(&format!("cluster: # rivven: enrolled{end}")), "{end:?}");
+        for line_ending in ["\n", "\r\n", "\r"] {
+            assert!(
+                ENROLLED.is_in(&format!("cluster:{line_ending}  # rivven: enrolled{line_ending}")),
+                "{line_ending:?}"
+            );
+            assert!(!ENROLLED.is_in(&format!("cluster: # rivven: enrolled{line_ending}")), "{line_ending:?}");
         }
     }
 }

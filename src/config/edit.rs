@@ -31,10 +31,11 @@ pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> 
 /// Returns the lines of a key and its value.
 fn find(lines: &[String], block: &Range<usize>, indent: usize, key: &str) -> Option<Range<usize>> {
     let is_key = |line: &str| line.trim_start().strip_prefix(key).is_some_and(|rest| rest.starts_with(':'));
-    let start = block.clone().find(|at| indent_of(&lines[*at]) == indent && is_key(&lines[*at]))?;
+    let start = block.clone().find(|index| indent_of(&lines[*index]) == indent && is_key(&lines[*index]))?;
     let is_inner = |line: &str| indent_of(line) > indent || line.trim_start().starts_with("- ");
-    let inner =
-        (start + 1..block.end).filter(|at| is_content(&lines[*at])).take_while(|at| is_inner(&lines[*at]));
+    let inner = (start + 1..block.end)
+        .filter(|index| is_content(&lines[*index]))
+        .take_while(|index| is_inner(&lines[*index]));
     Some(start..inner.last().unwrap_or(start) + 1)
 }
 

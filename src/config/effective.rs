@@ -83,8 +83,8 @@ impl Settings {
                     }
                 });
             }
-            if let Some(at) = &self.metrics_address {
-                lines.quoted("metrics_address", &at.to_string());
+            if let Some(address) = &self.metrics_address {
+                lines.quoted("metrics_address", &address.to_string());
             }
             // Without partitions, the keys below spell out every share of the budget.
             let memory =
@@ -151,8 +151,8 @@ fn write_partitioning(partitioning: &PartitioningSettings, lines: &mut Lines) {
     let replicas = &partitioning.node.replicas;
     lines.line("virtual_nodes", &partitioning.virtual_nodes);
     lines.line("replication_factor", &partitioning.replication_factor);
-    if let Some(least) = &partitioning.min_in_sync {
-        lines.line("min_in_sync", least);
+    if let Some(min_in_sync) = &partitioning.min_in_sync {
+        lines.line("min_in_sync", min_in_sync);
     }
     lines.line("weight", &partitioning.node.weight);
     lines.millis("fence_delay_ms", settings.fence_delay);

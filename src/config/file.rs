@@ -13,8 +13,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::directive::ENROLLED;
-use super::http::Port;
-use super::layout::{AUTHORITY, FIRST_TOKEN, MARK, has_store};
+use super::http::HttpEndpoint;
+use super::layout::{AUTHORITY, FIRST_TOKEN, MARKER, has_store};
 use super::prepare::prepare;
 use super::{Parsed, Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
@@ -73,14 +73,14 @@ pub struct NodeFile {
     /// Path of the operator's certificate and key, without `.pem` and `.key`. They need not exist.
     pub operator: PathBuf,
     pub(super) key_warnings: Vec<String>,
-    pub(super) completed: Completed,
+    pub(super) applied_defaults: AppliedDefaults,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
     pub(super) has_directive: bool,
 }
 
 /// The settings that the file has left out.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Completed {
+pub(super) struct AppliedDefaults {
     /// The outcome of deriving the advertised address.
     pub(super) derivation: Option<Result<(), NoOwnAddress>>,
     /// The directory of the certificates.
@@ -188,15 +188,17 @@ impl NodeFile {
     ///
     /// [`NodeFileError::File`] if the file is unreadable or invalid, or lacks a required key.
     pub fn read(path: &Path) -> Result<NodeFile, NodeFileError> {
-        let wrong =
+        let file_error =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
-        let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+        let text = decode(&fs::read(path).map_err(|error| file_error(&error))?)
+            .map_err(|error| file_error(&error))?;
         let Parsed { mut settings, options, warnings } =
-            Parsed::read(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
-        let completed = settings.complete(path);
+            Parsed::read(&text, path.parent().unwrap_or(Path::new(".")))
+                .map_err(|error| file_error(&error))?;
+        let applied_defaults = settings.apply_defaults(path);
         // With peers, a wildcard would be an error.
-        let peers = completed.derivation.as_ref().map(|_| core::mem::take(&mut settings.peers));
-        let runnable = settings.runnable().map_err(|error| wrong(&error))?;
+        let peers = applied_defaults.derivation.as_ref().map(|_| core::mem::take(&mut settings.peers));
+        let runnable = settings.runnable().map_err(|error| file_error(&error))?;
         let mut file = NodeFile {
             path: path.to_owned(),
             settings,
@@ -205,12 +207,12 @@ impl NodeFile {
             authority: path.with_file_name(AUTHORITY),
             scrub_rate: options.scrub_rate,
             priority: options.priority,
-            operator: completed
+            operator: applied_defaults
                 .certs
                 .as_ref()
                 .map_or_else(|| path.with_file_name("operator"), |certs| certs.join("operator")),
             key_warnings: warnings,
-            completed,
+            applied_defaults,
             has_directive: ENROLLED.is_in(&text),
         };
         if let Some(peers) = peers {
@@ -225,7 +227,7 @@ impl NodeFile {
     ///
     /// [`NodeFileError`] if they are missing or unreadable, or belong to another cluster.
     pub fn credentials(&self) -> Result<Credentials, NodeFileError> {
-        if let Some(problem) = self.settings.missing_certificates(&self.completed) {
+        if let Some(problem) = self.settings.missing_certificates(&self.applied_defaults) {
             return Err(NodeFileError::File { path: self.path.clone(), problem });
         }
         self.settings.credentials(&self.path, &self.runnable.tls.files())
@@ -261,12 +263,13 @@ impl NodeFile {
     }
 
     fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
-        let (credentials, first_token) = self.read_others()?;
+        let (credentials, first_token) = self.prepare_start()?;
         let open = |address| {
-            let port = Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
-            Ok::<_, NodeFileError>((address, port))
+            let endpoint =
+                HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
+            Ok::<_, NodeFileError>((address, endpoint))
         };
-        let port = self.settings.metrics_address.map(open).transpose()?;
+        let endpoint = self.settings.metrics_address.map(open).transpose()?;
         let (lineage_to, lineage) = oneshot::channel();
         let settings = NodeSettings {
             lineage_to: Some(lineage_to),
@@ -281,19 +284,20 @@ impl NodeFile {
             RENEWAL_INTERVAL,
         );
         let mut node = RaftNode::launch(settings, operator, None, embedded)?;
-        if let Some((address, port)) = port {
-            let end =
-                port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;
-            node.end_with(end);
+        if let Some((address, endpoint)) = endpoint {
+            let shutdown = endpoint
+                .serve(node.handle().clone())
+                .map_err(|error| NodeFileError::Metrics(address, error))?;
+            node.end_with(shutdown);
         }
-        let renewal = node.certificate_reloader().clone();
+        let reloader = node.certificate_reloader().clone();
         let files = self.runnable.tls.files();
-        node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
-        node.spawn(sign(node.client().clone(), self.authority.clone()));
+        node.spawn(async move { _ = reloader.follow(files, credentials, RENEWAL_INTERVAL).await });
+        node.spawn(sign_joins(node.client().clone(), self.authority.clone()));
         node.spawn(remember_members(node.handle().clone(), self.clone()));
         node.spawn(remember_lineage(lineage, self.clone()));
         if let Some(request) = first_token {
-            node.spawn(record_first_token(
+            node.spawn(register_first_token(
                 node.handle().clone(),
                 request,
                 self.path.with_file_name(FIRST_TOKEN),
@@ -317,20 +321,21 @@ impl NodeFile {
     }
 
     /// Reads the certificates, and the request for the first token of a new cluster.
-    fn read_others(&self) -> Result<(Credentials, Option<Request>), NodeFileError> {
+    fn prepare_start(&self) -> Result<(Credentials, Option<Request>), NodeFileError> {
         if self.has_lost_its_data() {
             return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
         }
         let credentials = self.credentials()?;
         let address = self.own_address()?;
-        if self.completed.derivation.is_some() {
+        if self.applied_defaults.derivation.is_some() {
             tracing::info!("this node advertises {address}; set advertise_address to use another address");
         }
         if let Err(error) = credentials.verify() {
             // The node starts anyway, because it reloads the files as soon as they are replaced.
             tracing::error!("no peer accepts the certificate of this node: {error}");
         }
-        self.protect(&credentials.identity().cluster).map_err(|error| RaftNodeError::Launch(error.into()))?;
+        self.ensure_founding_record(&credentials.identity().cluster)
+            .map_err(|error| RaftNodeError::Launch(error.into()))?;
         for warning in self.warnings_of_file() {
             tracing::warn!("{warning}");
         }
@@ -378,13 +383,12 @@ async fn blocking<T: Send + 'static>(
 
 /// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
 /// time.
-async fn sign(client: Client, folder: PathBuf) {
+async fn sign_joins(client: Client, dir: PathBuf) {
     let mut reported = None;
     loop {
-        let folder = folder.clone();
+        let dir = dir.clone();
         let read =
-            blocking(move || Ok(Authority::exists(&folder).then(|| Authority::read(&folder)).transpose()?))
-                .await;
+            blocking(move || Ok(Authority::exists(&dir).then(|| Authority::read(&dir)).transpose()?)).await;
         let error = match &read {
             Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
                 Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
@@ -424,9 +428,9 @@ async fn remember_members(node: Handle, file: NodeFile) {
             if core::mem::replace(&mut stored, addresses.clone()) != addresses {
                 // Both are aids that the node can do without, for example in a read-only directory.
                 let _ = spawn_blocking(move || {
-                    let mark = file.path.with_file_name(MARK);
-                    if is_first && mark.exists() {
-                        let _ = fs::write(mark, file.settings.node_id.to_string());
+                    let marker = file.path.with_file_name(MARKER);
+                    if is_first && marker.exists() {
+                        let _ = fs::write(marker, file.settings.node_id.to_string());
                     }
                     file.remember_own_members(&members)
                 })
@@ -444,7 +448,7 @@ async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
     }
 }
 
-async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
+async fn register_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
         let answer = reply.node_answer();
         if answer == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {

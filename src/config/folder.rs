@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use super::data::DataState;
 use super::directive::{ENROLLED, FOUNDED};
 use super::file::{NodeFile, NodeFileError};
-use super::founding::{is_unused, write_record};
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, has_store};
+use super::founding::{is_unused, write_founding_record};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, has_store};
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::redact::redact_path;
@@ -110,7 +110,7 @@ impl NodeFolder {
         let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let folder =
             NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
-        if !path.join(MARK).exists() {
+        if !path.join(MARKER).exists() {
             let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             // An empty data directory may be a mount point.
             let is_in_use =
@@ -120,8 +120,10 @@ impl NodeFolder {
                     folder.occupied(format!("contains other files, such as {name}: use an empty directory"))
                 );
             }
-            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            made.and_then(|()| fs::write(path.join(MARK), "")).map_err(|error| folder.failed(error))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            created
+                .and_then(|()| fs::write(path.join(MARKER), ""))
+                .map_err(|error| folder.io_error(error))?;
         }
         Ok(folder)
     }
@@ -185,8 +187,8 @@ impl NodeFolder {
         })?;
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
         let data = file.data_state(&credentials.identity().cluster);
-        let is_out = matches!(data, DataState::Removed | DataState::Superseded(_));
-        Ok((if is_out { FolderState::Removed(node) } else { FolderState::Ready(node) }, data))
+        let is_removed = matches!(data, DataState::Removed | DataState::Superseded(_));
+        Ok((if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) }, data))
     }
 
     /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
@@ -211,12 +213,12 @@ impl NodeFolder {
         let data = self.path.join("data");
         self.check_no_restore()?;
         self.check_new(&data)?;
-        let keys = self.path.join(AUTHORITY);
+        let authority_dir = self.path.join(AUTHORITY);
         let node = NodeId::new(1).expect("not 0");
-        if !Authority::exists(&keys) {
+        if !Authority::exists(&authority_dir) {
             self.create_authority(cluster)?;
         }
-        let authority = Authority::read(&keys)?;
+        let authority = Authority::read(&authority_dir)?;
         let shared =
             SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
         let text = template::write(node, address, &[], &shared, options);
@@ -227,7 +229,7 @@ impl NodeFolder {
                 )
             })?;
         if !self.file().exists() {
-            self.keep_former_files("", None).map_err(|error| self.failed(error))?;
+            self.keep_former_files("", None).map_err(|error| self.io_error(error))?;
         }
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
@@ -242,19 +244,19 @@ impl NodeFolder {
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
             self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
             // A CA that is mounted read-only stays unmarked.
-            let _ = FOUNDED.append_to(&keys.join("ca.pem"));
-            self.write("ca.pem", read_without_keys(&keys.join("ca.pem")).map_err(io::Error::other)?)
+            let _ = FOUNDED.append_to(&authority_dir.join("ca.pem"));
+            self.write("ca.pem", read_without_keys(&authority_dir.join("ca.pem")).map_err(io::Error::other)?)
                 .map(|()| token)
         };
-        let token = write().map_err(|error| self.failed(error))?;
-        write_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
-        self.complete(&lock, &text, &data).map_err(|error| self.failed(error))?;
+        let token = write().map_err(|error| self.io_error(error))?;
+        write_founding_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
+        self.finish_setup(&lock, &text, &data).map_err(|error| self.io_error(error))?;
         Ok(token)
     }
 
     /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
     fn check_new(&self, data: &Path) -> Result<(), FolderError> {
-        let has_been_member = fs::read(self.path.join(MARK)).is_ok_and(|mark| !mark.is_empty());
+        let has_been_member = fs::read(self.path.join(MARKER)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated = self.path.join(FIRST_TOKEN).exists() && !has_been_member;
         if (self.file().exists() && !is_repeated) || (has_store(data).unwrap_or(true) && !is_unused(data)) {
             return Err(self.occupied(
@@ -282,20 +284,20 @@ impl NodeFolder {
 
     /// Generates the CA. Its key appears last, and only when it is complete.
     fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
-        let keys = self.path.join(AUTHORITY);
-        if keys.join("ca.key").exists() {
+        let authority_dir = self.path.join(AUTHORITY);
+        if authority_dir.join("ca.key").exists() {
             return Err(self.occupied(format!(
                 "has {AUTHORITY}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
         // Any other certificate is what an interrupted `init` has left.
-        if keys.join("ca.pem").is_symlink() || Authority::is_foreign(&keys.join("ca.pem")) {
+        if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
             return Err(self.occupied(format!(
                 "has {AUTHORITY}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
             )));
         }
-        fs::create_dir_all(&keys).map_err(|error| self.failed(error))?;
-        Ok(Authority::generate(cluster.as_str())?.write(&keys)?)
+        fs::create_dir_all(&authority_dir).map_err(|error| self.io_error(error))?;
+        Ok(Authority::generate(cluster.as_str())?.write(&authority_dir)?)
     }
 
     /// Checks that the directory does not belong to a different cluster than the token.
@@ -332,13 +334,13 @@ impl NodeFolder {
         SystemFolder::claim(&self.path)
     }
 
-    pub(super) fn complete(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
+    pub(super) fn finish_setup(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
         self.write(FILE, ENROLLED.add_to(text))?;
         if let Ok(file) = NodeFile::read(&self.file()) {
             file.forget_lineage();
         }
         fs::create_dir_all(data)?;
-        fs::File::create(data.join(MARK))?.sync_all()?;
+        fs::File::create(data.join(MARKER))?.sync_all()?;
         sync(data)?;
         lock.sync().and_then(|()| lock.sync_name())
     }
@@ -356,7 +358,7 @@ impl NodeFolder {
         FolderError::Occupied(redact_path(&self.path), reason)
     }
 
-    pub(super) fn failed(&self, error: io::Error) -> FolderError {
+    pub(super) fn io_error(&self, error: io::Error) -> FolderError {
         FolderError::Io(redact_path(&self.path), error)
     }
 }

@@ -19,7 +19,7 @@ use std::path::Path;
 
 use super::directive::{ENROLLED, FOUNDED};
 use super::file::NodeFile;
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, has_store};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, has_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::Founding;
@@ -31,7 +31,7 @@ use crate::storage::segments::{has_unused_store, is_of_store};
 impl NodeFile {
     /// Returns what entitles this node to found a cluster.
     pub(super) fn founding(&self) -> Founding {
-        if self.founds || !(self.has_directive || self.is_in_folder()) {
+        if self.founds || !(self.has_directive || self.is_in_node_directory()) {
             Founding::Unrestricted
         } else if self.has_been_member() {
             Founding::Never
@@ -45,28 +45,32 @@ impl NodeFile {
         if self.founding() == Founding::Unrestricted { None } else { self.lineage() }
     }
 
-    fn is_in_folder(&self) -> bool {
-        self.path.ends_with(FILE) && self.path.with_file_name(MARK).exists()
+    fn is_in_node_directory(&self) -> bool {
+        self.path.ends_with(FILE) && self.path.with_file_name(MARKER).exists()
     }
 
     pub(super) fn has_been_member(&self) -> bool {
-        let mark = fs::read(self.path.with_file_name(MARK)).unwrap_or_default();
-        mark.trim_ascii() == self.settings.node_id.to_string().as_bytes()
+        let marker = fs::read(self.path.with_file_name(MARKER)).unwrap_or_default();
+        marker.trim_ascii() == self.settings.node_id.to_string().as_bytes()
     }
 
     /// Returns whether `init` has set this node up, and it has not founded its cluster yet.
-    pub(super) fn is_new_founder(&self) -> bool {
-        self.is_in_folder() && self.path.with_file_name(FIRST_TOKEN).exists() && !self.has_been_member()
+    pub(super) fn is_new_initial_member(&self) -> bool {
+        self.is_in_node_directory()
+            && self.path.with_file_name(FIRST_TOKEN).exists()
+            && !self.has_been_member()
     }
 
     /// Returns whether `join` has set this node up, and it has not been a member yet.
     pub(super) fn is_new_joiner(&self) -> bool {
-        self.is_in_folder() && !self.path.with_file_name(FIRST_TOKEN).exists() && !self.has_been_member()
+        self.is_in_node_directory()
+            && !self.path.with_file_name(FIRST_TOKEN).exists()
+            && !self.has_been_member()
     }
 
     /// Returns a warning for each file of a node directory that lacks the comment which prevents a second bootstrap.
     pub(super) fn missing_comments(&self) -> Vec<String> {
-        if !self.is_in_folder() {
+        if !self.is_in_node_directory() {
             return Vec::new();
         }
         let authority = self.path.with_file_name(AUTHORITY).join("ca.pem");
@@ -74,16 +78,16 @@ impl NodeFile {
     }
 
     /// Writes the founding record for the `init` of an earlier release, and moves it to another `data_dir`.
-    pub(super) fn protect(&self, cluster: &ClusterName) -> Result<(), StorageError> {
+    pub(super) fn ensure_founding_record(&self, cluster: &ClusterName) -> Result<(), StorageError> {
         let data = &self.runnable.data_dir;
         let default = self.path.with_file_name("data");
-        if self.is_new_founder() && has_store(data).is_ok_and(|has_store| !has_store) {
+        if self.is_new_initial_member() && has_store(data).is_ok_and(|has_store| !has_store) {
             let is_elsewhere = is_unused(&default);
             if is_elsewhere {
-                clear(&SystemFolder::claim(&default)?)?;
+                clear_store(&SystemFolder::claim(&default)?)?;
             }
             if is_elsewhere || !self.has_directive {
-                write_record(
+                write_founding_record(
                     &SystemFolder::claim(data)?,
                     &Owner { cluster: cluster.clone(), node: self.settings.node_id },
                 )?;
@@ -99,13 +103,13 @@ pub(super) fn is_unused(data: &Path) -> bool {
 }
 
 /// Writes the founding record. The directory must have no store, or an unused one.
-pub(super) fn write_record(data: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
-    clear(data)?;
+pub(super) fn write_founding_record(data: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
+    clear_store(data)?;
     let salt = system_entropy().map_err(|error| failed(data, &error))?.stream("segment salt", 0).draw();
     SegmentStorage::open(data.share(), owner, salt)?.write(&Durable::founding_record(owner.node))
 }
 
-fn clear(data: &SystemFolder) -> Result<(), StorageError> {
+fn clear_store(data: &SystemFolder) -> Result<(), StorageError> {
     let remove = || {
         data.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| data.remove(name))?;
         data.sync()

@@ -37,24 +37,24 @@ const CONNECTIONS_MAX: usize = 32;
 /// Maximum time for a request and its answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a node that does not answer counts as stuck.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the system could not accept a connection, for example because the process has too many open files.
-const PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 /// Content type of the metrics. Prometheus 3 fails a scrape without it.
-const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Content type of all other responses.
-const TEXT: &str = "text/plain; charset=utf-8";
+const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
 /// The open port, before the node runs.
-pub(super) struct Port {
+pub(super) struct HttpEndpoint {
     listener: TcpListener,
     /// `None` if the application collects the metrics.
     metrics: Option<Exporter>,
 }
 
-impl Port {
+impl HttpEndpoint {
     /// Listens, and collects the metrics of this process from now on, unless the application does.
-    pub(super) fn open(address: SocketAddr) -> io::Result<Port> {
+    pub(super) fn open(address: SocketAddr) -> io::Result<HttpEndpoint> {
         static METRICS: OnceLock<Option<Exporter>> = OnceLock::new();
         let listener = bind_socket(address, Type::STREAM)?;
         listener.listen(BACKLOG)?;
@@ -62,7 +62,7 @@ impl Port {
         listener.set_nonblocking(true)?;
         let metrics = METRICS.get_or_init(Exporter::install).clone();
         meter::describe();
-        Ok(Port { listener, metrics })
+        Ok(HttpEndpoint { listener, metrics })
     }
 
     /// Answers requests about this node, on another thread.
@@ -71,7 +71,7 @@ impl Port {
     pub(super) fn serve(self, node: Handle) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel::<()>();
-        let (alive, gone) = oneshot::channel::<()>();
+        let (running, finished) = oneshot::channel::<()>();
         runtime.spawn(boxed(async move {
             if let Err(error) = self.accept(node).await {
                 tracing::error!("the metrics endpoint has failed: {error}");
@@ -80,21 +80,21 @@ impl Port {
         std::thread::Builder::new().name("rivven http".to_owned()).spawn(move || {
             let _ = runtime.block_on(stopped);
             drop(runtime);
-            drop(alive);
+            drop(running);
         })?;
         Ok(async move {
             drop(stop);
-            let _ = gone.await;
+            let _ = finished.await;
         })
     }
 
     async fn accept(self, node: Handle) -> io::Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
-        let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let Ok(turn) = Arc::clone(&free).acquire_owned().await else { return Ok(()) };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
             let Ok((stream, _)) = listener.accept().await else {
-                sleep(PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             let node = node.clone();
@@ -105,7 +105,7 @@ impl Port {
                 let served = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
                 // A client that is too slow or has gone needs no answer.
                 let _ = timeout(REQUEST_TIMEOUT, served).await;
-                drop(turn);
+                drop(permit);
             });
         }
     }
@@ -117,19 +117,19 @@ async fn answer(
     metrics: Option<&Exporter>,
 ) -> Result<Response<Full<Bytes>>, !> {
     let probe = |checked: Result<(), String>| match checked {
-        Ok(()) => (StatusCode::OK, TEXT, "OK\n".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n")),
+        Ok(()) => (StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT_CONTENT_TYPE, format!("{reason}\n")),
     };
     let (code, content_type, text) = match (request.uri().path(), metrics) {
         ("/health", _) => probe(health(node).await.map(drop)),
         ("/ready", _) => {
             probe(health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())))
         }
-        (_, Some(metrics)) => (StatusCode::OK, METRICS, metrics.render()),
+        (_, Some(metrics)) => (StatusCode::OK, METRICS_CONTENT_TYPE, metrics.render()),
         (_, None) => {
             let text =
                 "the application's own exporter has the metrics; this port serves /health and /ready\n";
-            (StatusCode::NOT_FOUND, TEXT, text.to_owned())
+            (StatusCode::NOT_FOUND, TEXT_CONTENT_TYPE, text.to_owned())
         }
     };
     let mut response = Response::new(text.into());
@@ -139,10 +139,10 @@ async fn answer(
 }
 
 async fn health(node: &Handle) -> Result<Health, String> {
-    match timeout(ANSWER_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
+    match timeout(HEALTH_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
         Ok(reply) => {
             reply.as_ref().and_then(Health::of_reply).ok_or_else(|| "the node has stopped".to_owned())
         }
-        Err(_) => Err(format!("the node has not answered for {} s", ANSWER_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("the node has not answered for {} s", HEALTH_TIMEOUT.as_secs())),
     }
 }

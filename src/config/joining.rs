@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::data::DataState;
 use super::file::NodeFile;
 use super::folder::{FolderError, FolderState, NodeFolder};
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK, SET_ASIDE, has_store, is_fixture};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, REMOVED_PREFIX, has_store, is_permanent_entry};
 use super::template::{self, NodeOptions};
 use super::{TlsPaths, decode};
 use crate::application::access::{DenialKind, Principal};
@@ -50,9 +50,9 @@ use crate::quic::{
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
 const NEXT_KEY: &str = "next.key";
 /// Prefix of the directory that keeps the files of a former node. Its ID follows.
-const FORMER: &str = "former-";
+const FORMER_PREFIX: &str = "former-";
 /// Time for which the cluster is asked about a node that is set up already.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Name under which a joining node signs for itself, if `operator` is revoked.
 const SIGNER: &str = "join.operator";
 /// Interval at which a joining node that has the CA key looks for its own request.
@@ -136,8 +136,8 @@ impl NodeFolder {
     ) -> Result<Joined, FolderError> {
         self.check_token(&config.token)?;
         template::check_address(&config.address).map_err(FolderError::Invalid)?;
-        let before = fs::read(self.file()).ok();
-        let named = config.replaces;
+        let file_before = fs::read(self.file()).ok();
+        let explicit_replaces = config.replaces;
         let mut config = config.clone();
         let key = match self.plan(&config, options).await? {
             Plan::Nothing(joined) => return Ok(joined),
@@ -150,29 +150,29 @@ impl NodeFolder {
                 fs::read_to_string(self.path().join("node.key")).ok()
             }
         };
-        let mut admitted = self.apply(&config, key.clone()).await;
+        let mut admitted = self.request_admission(&config, key.clone()).await;
         // A cluster that was restored from a backup may not know the former node of this directory.
-        if named.is_none()
+        if explicit_replaces.is_none()
             && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
         {
             config.replaces = None;
-            admitted = self.apply(&config, key.clone()).await;
+            admitted = self.request_admission(&config, key.clone()).await;
         }
         if key.is_some()
             && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
-            admitted = self.apply(&config, None).await;
+            admitted = self.request_admission(&config, None).await;
         }
         let (key, inspection, welcome) = admitted?;
-        let lineage = ask_for_lineage(&welcome, &key, &config).await;
+        let lineage = fetch_lineage(&welcome, &key, &config).await;
         let lock = self.lock()?;
-        if fs::read(self.file()).ok() != before {
+        if fs::read(self.file()).ok() != file_before {
             return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
         }
-        let text = self.text_for(&welcome, inspection.as_ref(), &config, options)?;
+        let text = self.config_text(&welcome, inspection.as_ref(), &config, options)?;
         let kept = self.install(&lock, &key, &welcome, &text)?;
         if let Some(lineage) = lineage {
-            NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.failed(error))?;
+            NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
         let is_inspected = inspection.is_some();
         let (former, mut silent_voters) =
@@ -191,11 +191,13 @@ impl NodeFolder {
     pub async fn confirmed_state(&self, members: &[PeerName]) -> Result<FolderState, FolderError> {
         let (state, data) = self.inspect()?;
         let FolderState::Ready(node) = state else { return Ok(state) };
-        Ok(match self.ask_for_members(members).await {
-            Ok(members) if members.removed.contains(&node) && !has(&members, node) => {
+        Ok(match self.fetch_members(members).await {
+            Ok(members) if members.removed.contains(&node) && !is_member(&members, node) => {
                 FolderState::Removed(node)
             }
-            Ok(members) if has(&members, node) && data == DataState::Empty => FolderState::DataLost(node),
+            Ok(members) if is_member(&members, node) && data == DataState::Empty => {
+                FolderState::DataLost(node)
+            }
             Ok(_) | Err(_) => state,
         })
     }
@@ -215,20 +217,20 @@ impl NodeFolder {
             (FolderState::Ready(_), DataState::Unusable(reason)) => {
                 return Err(self.occupied(format!(
                     "has data on which its node cannot start ({reason}): move that data away, or, if it is that of a \
-                     former node, copy that node's files back from {FORMER}ID"
+                     former node, copy that node's files back from {FORMER_PREFIX}ID"
                 )));
             }
             (FolderState::Ready(node), data) => (node, data),
         };
         let has_joined = !matches!(data, DataState::Empty | DataState::NotJoined);
-        let joined = match self.ask_for_members(&config.members).await {
-            Ok(members) if has(&members, node) && has_joined => Joined::Member(node),
+        let joined = match self.fetch_members(&config.members).await {
+            Ok(members) if is_member(&members, node) && has_joined => Joined::Member(node),
             Ok(members) if members.removed.contains(&node) && data == DataState::InUse => {
                 return Err(
                     self.occupied(format!("holds node {node}, which was removed and still runs: stop it"))
                 );
             }
-            Ok(members) if has(&members, node) || members.removed.contains(&node) => {
+            Ok(members) if is_member(&members, node) || members.removed.contains(&node) => {
                 return Ok(Plan::Enroll(Some(node)));
             }
             _ if !has_joined => return Ok(Plan::Repeat(node)),
@@ -242,7 +244,7 @@ impl NodeFolder {
             Err(reason) => Joined::Unconfirmed(node, reason),
         };
         let members = match config.replaces {
-            Some(_) => self.ask_for_members(&config.members).await.ok(),
+            Some(_) => self.fetch_members(&config.members).await.ok(),
             None => None,
         };
         match self.conflict(config, options, members.as_ref())? {
@@ -252,7 +254,7 @@ impl NodeFolder {
     }
 
     fn plan_without_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
-        if has_store(&self.path().join("data")).map_err(|error| self.failed(error))? {
+        if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
             return Err(self.occupied(format!(
                 "has a node's data, but no {FILE}: put that file back, or move the directory data away"
             )));
@@ -273,8 +275,9 @@ impl NodeFolder {
         members: Option<&Members>,
     ) -> Result<Option<String>, FolderError> {
         let NodeFile { settings, runnable, .. } = NodeFile::read(&self.file())?;
-        let stays =
-            |former: &NodeId| *former != settings.node_id && members.is_none_or(|it| has(it, *former));
+        let is_still_member = |former: &NodeId| {
+            *former != settings.node_id && members.is_none_or(|members| is_member(members, *former))
+        };
         Ok(if runnable.advertise_address != config.address {
             let address = runnable.advertise_address;
             Some(format!(
@@ -287,13 +290,13 @@ impl NodeFolder {
         } else if self.is_learner && settings.votes {
             Some(", which has joined as a voter: use `member demote`".to_owned())
         } else {
-            config.replaces.filter(stays).map(|former| {
+            config.replaces.filter(is_still_member).map(|former| {
                 format!(": if `member list` shows no replacement of node {former} in progress, use `member remove {former}`")
             })
         })
     }
 
-    async fn ask_for_members(&self, members: &[PeerName]) -> Result<Members, String> {
+    async fn fetch_members(&self, members: &[PeerName]) -> Result<Members, String> {
         let (client, _) = self.client(members)?;
         let members = client.members().await;
         client.close();
@@ -302,15 +305,15 @@ impl NodeFolder {
 
     /// Returns whether the node of this directory answers at another address than the one in its file.
     async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
-        let Ok((client, own)) = self.client(members) else { return false };
+        let Ok((client, own_address)) = self.client(members) else { return false };
         let listed = client.members().await.into_iter().flat_map(|found| found.members);
         let address = listed.filter(|member| member.node == node).find_map(|member| member.address);
-        let answers = match address.filter(|address| *address != own) {
+        let is_running = match address.filter(|address| *address != own_address) {
             Some(address) => client.status(&address).await.is_ok_and(|status| status.node == node),
             None => false,
         };
         client.close();
-        answers
+        is_running
     }
 
     /// Returns a client with the node's certificate, and the node's address.
@@ -325,7 +328,7 @@ impl NodeFolder {
     }
 
     /// Has the node inspected and admitted. Without a key, it generates one.
-    async fn apply(
+    async fn request_admission(
         &self,
         config: &JoinConfig,
         key: Option<String>,
@@ -333,10 +336,10 @@ impl NodeFolder {
         let create = || {
             let key = generate_key()?;
             let _lock = self.lock()?;
-            self.write(NEXT_KEY, &key).map(|()| key).map_err(|error| self.failed(error))
+            self.write(NEXT_KEY, &key).map(|()| key).map_err(|error| self.io_error(error))
         };
         let key = key.map_or_else(create, Ok)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut config = config.clone();
         let environment = || Environment::for_client().map_err(JoinError::Socket);
         let earlier = NodeFile::read(&self.file())
@@ -347,7 +350,7 @@ impl NodeFolder {
         let inspection = config.inspect(&environment()?, &key, bind).await?;
         let former = inspection.as_ref().and_then(|found| found.former.as_ref());
         config.replaces = former.map(|former| former.node).or(config.replaces);
-        config.timeout = config.timeout.saturating_sub(began.elapsed()).max(ASK_TIMEOUT);
+        config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
         let environment = environment()?;
         let welcome = tokio::select! {
             biased;
@@ -368,7 +371,7 @@ impl NodeFolder {
                 Some(DenialKind::Revoked) if name.name().is_none() => {
                     name = SIGNER.parse().expect("a valid name")
                 }
-                Some(_) => sleep(ASK_TIMEOUT).await,
+                Some(_) => sleep(REQUEST_TIMEOUT).await,
                 None => {}
             }
         }
@@ -381,16 +384,16 @@ impl NodeFolder {
         authority: &Authority,
         config: &JoinConfig,
     ) -> Option<DenialKind> {
-        let own = authority.issue_lasting(name, config.token.cluster.clone()).ok()?;
-        let own = own.clone().trusted_by_file(&self.tls().ca).unwrap_or(own);
-        let client = open_client(&own, config.members.clone()).ok()?;
+        let credentials = authority.issue_lasting(name, config.token.cluster.clone()).ok()?;
+        let credentials = credentials.clone().trusted_by_file(&self.tls().ca).unwrap_or(credentials);
+        let client = open_client(&credentials, config.members.clone()).ok()?;
         let signed = client.sign_pending_joins(authority).await;
         client.close();
         if let Err(TokenError::Client(error)) = signed { error.denial() } else { None }
     }
 
     /// Returns the YAML file of a joining node. An existing file keeps its other settings, and if possible its layout.
-    fn text_for(
+    fn config_text(
         &self,
         welcome: &Welcome,
         inspection: Option<&Inspection>,
@@ -459,17 +462,17 @@ impl NodeFolder {
             let mut kept = Vec::from_iter(self.keep_former_files(key, former)?);
             if let Some(former) = former {
                 // From here on, the former node counts as lost.
-                self.write(MARK, former.to_string())?;
+                self.write(MARKER, former.to_string())?;
                 kept.extend(set_aside(&data, former)?);
             }
             self.write("ca.pem", certificates_in_pem(&welcome.authorities))?;
             self.write("node.pem", certificates_in_pem(welcome.chain()))?;
             self.write("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
-            self.complete(lock, text, &data)?;
+            self.finish_setup(lock, text, &data)?;
             remove_if_present(&self.path().join(NEXT_KEY)).map(|()| kept)
         };
-        write().map_err(|error| self.failed(error))
+        write().map_err(|error| self.io_error(error))
     }
 
     /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
@@ -478,7 +481,8 @@ impl NodeFolder {
         else {
             return Ok(None);
         };
-        let mut name = former.map_or(format!("{FORMER}node"), |former| format!("{FORMER}{former}"));
+        let mut name =
+            former.map_or(format!("{FORMER_PREFIX}node"), |former| format!("{FORMER_PREFIX}{former}"));
         while let Ok(kept) = fs::read(self.path().join(&name).join("node.key")) {
             if kept == old {
                 return Ok(Some(self.path().join(name)));
@@ -505,10 +509,10 @@ fn set_aside(data: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
     if !has_store(data)? {
         return Ok(None);
     }
-    let aside = data.join(format!("{SET_ASIDE}{former}"));
+    let aside = data.join(format!("{REMOVED_PREFIX}{former}"));
     fs::create_dir_all(&aside)?;
     for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
-        if !is_fixture(&entry.file_name().to_string_lossy()) {
+        if !is_permanent_entry(&entry.file_name().to_string_lossy()) {
             fs::rename(entry.path(), aside.join(entry.file_name()))?;
         }
     }
@@ -521,12 +525,12 @@ pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn has(members: &Members, node: NodeId) -> bool {
+fn is_member(members: &Members, node: NodeId) -> bool {
     members.members.iter().any(|member| member.node == node) || members.suspended.contains(&node)
 }
 
 /// Returns the lineage of the cluster that has admitted a node. Below feature level 6, it has none.
-async fn ask_for_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
+async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
     // An address that the operator has named may be the only one that this host reaches, but may also lead to several clusters.
     let client =
@@ -546,13 +550,15 @@ async fn ask_for_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> O
 
 /// Asks all addresses at once, and returns the first lineage. A member that has just started may not know it yet.
 async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineage> {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for address in addresses {
         let client = client.clone();
         let address = address.clone();
-        asked.spawn(async move { timeout(ASK_TIMEOUT, client.health(&address)).await.ok()?.ok()??.lineage });
+        requests.spawn(async move {
+            timeout(REQUEST_TIMEOUT, client.health(&address)).await.ok()?.ok()??.lineage
+        });
     }
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = requests.join_next().await {
         if let Ok(Some(lineage)) = answer {
             return Some(lineage);
         }
@@ -562,6 +568,6 @@ async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineag
 
 fn open_client(credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, String> {
     let environment = Environment::for_client().map_err(|error| error.to_string())?;
-    Client::open(&environment, credentials, ClientConfig { addresses, timeout: ASK_TIMEOUT })
+    Client::open(&environment, credentials, ClientConfig { addresses, timeout: REQUEST_TIMEOUT })
         .map_err(|error| error.to_string())
 }

@@ -9,13 +9,13 @@ pub(super) const FILE: &str = "node.yaml";
 /// `join`.
 pub(super) const AUTHORITY: &str = "authority";
 pub(super) const FIRST_TOKEN: &str = "first-token.pub";
-pub(super) const MARK: &str = "enrolled";
+pub(super) const MARKER: &str = "enrolled";
 /// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
-pub(super) const SET_ASIDE: &str = "removed-";
+pub(super) const REMOVED_PREFIX: &str = "removed-";
 
 /// Returns whether a name in a data directory stays there when the node's data is set aside.
-pub(super) fn is_fixture(name: &str) -> bool {
-    [MARK, "lock", "lost+found"].contains(&name) || name.starts_with(SET_ASIDE)
+pub(super) fn is_permanent_entry(name: &str) -> bool {
+    [MARKER, "lock", "lost+found"].contains(&name) || name.starts_with(REMOVED_PREFIX)
 }
 
 /// Returns whether a directory holds anything that a node has stored.
@@ -24,5 +24,5 @@ pub(super) fn has_store(data: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
-    Ok(entries.iter().any(|entry| !is_fixture(&entry.file_name().to_string_lossy())))
+    Ok(entries.iter().any(|entry| !is_permanent_entry(&entry.file_name().to_string_lossy())))
 }

@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, positive, wrong};
+use super::{ConfigError, check_positive, invalid_value};
 use crate::base::primitives::{saturating_u64, to_usize};
 use crate::node::Limits;
 use crate::quic::{ConnectionLimits, MemoryBudget};
@@ -60,7 +60,8 @@ keys! {
 pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, ConfigError> {
     let Some(given) = given else { return Ok(MemoryBudget::MIN) };
     let problem = format!("too small for a node: use at least {} bytes (128 MiB)", MemoryBudget::MIN.bytes());
-    MemoryBudget::new(to_usize(given.value)).ok_or_else(|| wrong("cluster.memory_bytes", given, &problem))
+    MemoryBudget::new(to_usize(given.value))
+        .ok_or_else(|| invalid_value("cluster.memory_bytes", given, &problem))
 }
 
 impl Section {
@@ -68,29 +69,33 @@ impl Section {
     pub(super) fn admits_only_more_nodes(&self) -> bool {
         let default = ConnectionLimits::default().connections_max;
         self.client_connections_max.is_none()
-            && self.connections_max.as_ref().is_some_and(|all| to_usize(all.value) > default)
+            && self
+                .connections_max
+                .as_ref()
+                .is_some_and(|connections_max| to_usize(connections_max.value) > default)
     }
 }
 
 /// Returns the limits on connections.
 pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
     let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;
-    let all = limits.connections_max;
+    let connections_max = limits.connections_max;
     let clients = limits.client_connections_max;
     match &given.client_connections_max {
-        None => limits.client_connections_max = clients.min(all / 4 * 3).max(1),
-        Some(line) if clients >= all => {
-            let problem =
-                format!("no connection is left for nodes: use less than connections_max, which is {all}");
-            return Err(wrong("cluster.limits.client_connections_max", line, &problem));
+        None => limits.client_connections_max = clients.min(connections_max / 4 * 3).max(1),
+        Some(configured) if clients >= connections_max => {
+            let problem = format!(
+                "no connection is left for nodes: use less than connections_max, which is {connections_max}"
+            );
+            return Err(invalid_value("cluster.limits.client_connections_max", configured, &problem));
         }
         Some(_) => {}
     }
     match &given.callers_bytes_max {
-        Some(line) if limits.callers_bytes_max < CALLERS_BYTES_LEAST => {
+        Some(configured) if limits.callers_bytes_max < CALLERS_BYTES_MIN => {
             let problem =
-                format!("two responses of maximum size need {CALLERS_BYTES_LEAST} bytes: use at least that");
-            Err(wrong("cluster.limits.callers_bytes_max", line, &problem))
+                format!("two responses of maximum size need {CALLERS_BYTES_MIN} bytes: use at least that");
+            Err(invalid_value("cluster.limits.callers_bytes_max", configured, &problem))
         }
         Some(_) | None => Ok(limits),
     }
@@ -99,22 +104,24 @@ pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<Co
 /// Returns `limits` with the limits on requests from the file.
 pub(super) fn of_requests(given: &Section, limits: Limits) -> Result<Limits, ConfigError> {
     let limits = read_requests(given, limits)?;
-    if let (Some(line), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX) {
+    if let (Some(configured), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX)
+    {
         let problem = format!("a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes");
-        return Err(wrong("cluster.limits.command_bytes_max", line, &problem));
+        return Err(invalid_value("cluster.limits.command_bytes_max", configured, &problem));
     }
     Ok(limits)
 }
 
 /// Minimum of `callers_bytes_max`. An answer may be as long as a frame, and must leave room for another one.
-const CALLERS_BYTES_LEAST: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
+const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
 /// Maximum of `command_bytes_max`. A frame contains a command together with other commands and their metadata.
 const COMMAND_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 /// Returns a number of 1 or more that fits into `T`.
 fn number<T: TryFrom<u64>>(key: &str, given: &Option<Spanned<u64>>, default: T) -> Result<T, ConfigError> {
     let key = format!("cluster.limits.{key}");
-    positive(&key, given.as_ref())?;
+    check_positive(&key, given.as_ref())?;
     let Some(given) = given else { return Ok(default) };
-    T::try_from(given.value).map_err(|_| wrong(&key, given, "the number is too large: use a smaller one"))
+    T::try_from(given.value)
+        .map_err(|_| invalid_value(&key, given, "the number is too large: use a smaller one"))
 }

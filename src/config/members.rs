@@ -34,7 +34,7 @@ impl NodeFile {
     }
 
     pub(super) fn remembered_members(&self) -> impl Iterator<Item = PeerName> {
-        let texts = self.caches(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
+        let texts = self.cache_paths(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
         Vec::from_iter(texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok()))
             .into_iter()
     }
@@ -42,7 +42,7 @@ impl NodeFile {
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        self.caches(LINEAGE).iter().rev().find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
+        self.cache_paths(LINEAGE).iter().rev().find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
     }
 
     /// Prepares a new client for this node's cluster.
@@ -57,7 +57,9 @@ impl NodeFile {
         let advertised = self.runnable.advertise_address.clone();
         let ip = if bind.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind.ip() };
         let listening = SocketAddr::new(ip, bind.port()).to_string().parse().ok();
-        if let Some(listening) = listening.filter(|it| *it != advertised && self.runnable.data_dir.exists()) {
+        if let Some(listening) =
+            listening.filter(|listening| *listening != advertised && self.runnable.data_dir.exists())
+        {
             client.reach_locally(LocalAddress { node: self.settings.node_id, advertised, listening });
         }
     }
@@ -68,7 +70,7 @@ impl NodeFile {
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        store(&self.caches(MEMBERS)[0], &lines_of(members))
+        store(&self.cache_paths(MEMBERS)[0], &lines_of(members))
     }
 
     /// Does the same for the node itself, which can also use its data directory.
@@ -87,14 +89,14 @@ impl NodeFile {
 
     /// Forgets the lineage, because the node begins without the data of that cluster.
     pub(super) fn forget_lineage(&self) {
-        for path in self.caches(LINEAGE) {
+        for path in self.cache_paths(LINEAGE) {
             let _ = fs::remove_file(path);
         }
     }
 
     /// Forgets the members and the lineage, and stores that of a restored cluster instead.
-    pub(super) fn begin_anew(&self, lineage: Option<Lineage>) {
-        for path in self.caches(MEMBERS) {
+    pub(super) fn reset_caches(&self, lineage: Option<Lineage>) {
+        for path in self.cache_paths(MEMBERS) {
             let _ = fs::remove_file(path);
         }
         self.forget_lineage();
@@ -102,11 +104,11 @@ impl NodeFile {
     }
 
     fn store_own(&self, name: &str, text: &str) -> io::Result<()> {
-        let [beside, in_data] = self.caches(name);
-        store(&beside, text).map(|()| _ = fs::remove_file(&in_data)).or_else(|_| store(&in_data, text))
+        let [next_to_file, in_data] = self.cache_paths(name);
+        store(&next_to_file, text).map(|()| _ = fs::remove_file(&in_data)).or_else(|_| store(&in_data, text))
     }
 
-    fn caches(&self, name: &str) -> [PathBuf; 2] {
+    fn cache_paths(&self, name: &str) -> [PathBuf; 2] {
         [self.path.with_extension(name), self.runnable.data_dir.join(name)]
     }
 }

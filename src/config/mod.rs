@@ -27,7 +27,6 @@ mod joining;
 mod layout;
 mod limits;
 mod members;
-mod notes;
 mod offline;
 mod partitioning;
 mod paths;
@@ -38,6 +37,7 @@ mod restore;
 mod survivors;
 mod template;
 mod top_level;
+mod warnings;
 
 use core::fmt;
 use core::time::Duration;
@@ -251,7 +251,7 @@ struct Parsed {
 }
 
 impl Parsed {
-    fn read(text: &str, folder: &Path) -> Result<Parsed, ConfigError> {
+    fn read(text: &str, dir: &Path) -> Result<Parsed, ConfigError> {
         let cluster = read(text)?.cluster;
         let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s.as_ref());
         let options = StartOptions {
@@ -259,8 +259,8 @@ impl Parsed {
             scrub_rate: scrub_rate.map(|rate| rate.value),
             ..StartOptions::default()
         };
-        let warnings = notes::of_keys(&cluster);
-        Ok(Parsed { settings: Settings::of_section(cluster, folder)?, options, warnings })
+        let warnings = warnings::of_keys(&cluster);
+        Ok(Parsed { settings: Settings::of_section(cluster, dir)?, options, warnings })
     }
 }
 
@@ -274,7 +274,7 @@ impl Settings {
         Parsed::read(text, folder).map(|parsed| parsed.settings)
     }
 
-    fn of_section(cluster: Cluster, folder: &Path) -> Result<Settings, ConfigError> {
+    fn of_section(cluster: Cluster, dir: &Path) -> Result<Settings, ConfigError> {
         let (node_id, bind_address) = required(&cluster)?;
         let timing = timing(&cluster.raft)?;
         let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
@@ -285,22 +285,22 @@ impl Settings {
         let connections = limits::of_connections(&cluster.limits, memory)?;
         let metrics_address = cluster.metrics_address.as_ref();
         let metrics_address =
-            metrics_address.map(|given| listening("cluster.metrics_address", given)).transpose()?;
+            metrics_address.map(|given| listen_address("cluster.metrics_address", given)).transpose()?;
         let partitioning = cluster.partitioning.as_ref();
         let partitioning = partitioning
             .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
             .transpose()?;
         let recorder = recorder::read(&cluster.recorder, memory)?;
         let node_id = NodeId::new(node_id.value)
-            .ok_or_else(|| wrong("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
-        let name = cluster.name.as_ref().map(|name| parsed("cluster.name", name)).transpose()?;
-        let bind_address = listening("cluster.bind_address", bind_address)?;
+            .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
+        let name = cluster.name.as_ref().map(|name| parse_name("cluster.name", name)).transpose()?;
+        let bind_address = listen_address("cluster.bind_address", bind_address)?;
         let advertise_address = advertise_address(&cluster, bind_address)?;
         let peers = peers(&cluster.raft, advertise_address.as_ref())?;
         let gossip = gossip(&cluster, bind_address)?;
-        let tls = cluster.tls.as_ref().map(|tls| tls.read(folder)).transpose()?;
+        let tls = cluster.tls.as_ref().map(|tls| tls.read(dir)).transpose()?;
         let data_dir = cluster.data_dir.as_ref();
-        let data_dir = data_dir.map(|given| paths::read("cluster.data_dir", given, folder)).transpose()?;
+        let data_dir = data_dir.map(|given| paths::read("cluster.data_dir", given, dir)).transpose()?;
         let rack = cluster.rack;
         Ok(Settings {
             node_id,
@@ -357,7 +357,7 @@ impl Settings {
 ///
 /// [`ConfigError`] if the bytes are invalid in the detected encoding. For UTF-8, the error includes the line.
 pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
         char::decode_utf16(units).collect::<Result<String, _>>().map_err(|error| ConfigError {
             key: "the file".to_owned(),
@@ -366,10 +366,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
         })
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
-        [0, first, ..] if *first != 0 => wide(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
+        [0, first, ..] if *first != 0 => decode_utf16(bytes, u16::from_be_bytes),
         _ => {
             let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             core::str::from_utf8(text).map(str::to_owned).map_err(|error| {
@@ -404,7 +404,7 @@ fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
         let key = path.map_or("the file".to_owned(), |path| path.trim_end_matches(".value").to_owned());
         let line = error.location().map(|location| location.line());
         if !has_cluster_section(text) {
-            return other_file(text, line);
+            return not_a_node_file(text, line);
         }
         let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
         let source = number.checked_sub(1).and_then(|number| text.lines().nth(number));
@@ -429,7 +429,7 @@ fn has_cluster_section(text: &str) -> bool {
 }
 
 /// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
-fn other_file(text: &str, line: Option<u64>) -> ConfigError {
+fn not_a_node_file(text: &str, line: Option<u64>) -> ConfigError {
     let problem = if text.trim().is_empty() {
         "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
     } else if find_key(text).is_some() {
@@ -445,11 +445,11 @@ const NO_BREAK_SPACE: char = '\u{a0}';
 
 /// Describes an error of the parser in terms of the file. `source` is the line that it refers to.
 fn explain(error: &str, source: Option<&str>) -> String {
-    let what = error.lines().next().unwrap_or_default();
-    let what = what.rsplit_once(" at line ").map_or(what, |(what, _)| what);
+    let message = error.lines().next().unwrap_or_default();
+    let message = message.rsplit_once(" at line ").map_or(message, |(message, _)| message);
     // The parser's advice is meant for programmers, not for the author of the file.
-    let what = what.split_once(", set DuplicateKeyPolicy").map_or(what, |(what, _)| what);
-    let what = match what {
+    let message = message.split_once(", set DuplicateKeyPolicy").map_or(message, |(message, _)| message);
+    let message = match message {
         "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
         "invalid u8" => "expected a whole number from 0 to 255",
         other => other,
@@ -457,11 +457,11 @@ fn explain(error: &str, source: Option<&str>) -> String {
     match source {
         Some(source) if source.contains(NO_BREAK_SPACE) => {
             format!(
-                "{what}; the line has a no-break space, which YAML does not accept as a space: replace it"
+                "{message}; the line has a no-break space, which YAML does not accept as a space: replace it"
             )
         }
-        Some(source) => format!("{}; the line reads {:?}", redact(what), redact(source.trim())),
-        None => what.to_owned(),
+        Some(source) => format!("{}; the line reads {:?}", redact(message), redact(source.trim())),
+        None => message.to_owned(),
     }
 }
 
@@ -511,8 +511,8 @@ fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
 }
 
 fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
-    positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
-    positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
+    check_positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
+    check_positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
     let given = |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
     Ok(Limits {
         snapshot_entries: given(&raft.snapshot_entries, default.snapshot_entries),
@@ -531,7 +531,7 @@ fn gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>,
     let Some(given) = &cluster.gossip else { return Ok(None) };
     let bind_port = given.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
     if let Some(port) = given.bind_port.as_ref().filter(|port| port.value == 0) {
-        return Err(wrong("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
+        return Err(invalid_value("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
     }
     if bind_port == bind.port() {
         let key = "cluster.gossip.bind_port";
@@ -549,7 +549,7 @@ fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet
     let key = |number: usize| format!("cluster.gossip.known_peers[{number}]");
     let given = gossip.known_peers.iter().enumerate();
     let mut peers: BTreeSet<PeerName> =
-        given.map(|(number, peer)| parsed(&key(number), peer)).collect::<Result<_, _>>()?;
+        given.map(|(number, peer)| parse_name(&key(number), peer)).collect::<Result<_, _>>()?;
     if peers.is_empty() {
         let hosts = cluster.raft.peers.iter().filter_map(|peer| Some(peer.value.rsplit_once(':')?.0));
         peers.extend(hosts.filter_map(|host| format!("{host}:{port}").parse().ok()));
@@ -582,26 +582,26 @@ fn zone_of(rack: &str) -> u16 {
     u16::try_from(hash % 65_535 + 1).expect("at most 65535")
 }
 
-fn positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
+fn check_positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
     match value {
-        Some(value) if value.value == 0 => Err(wrong(key, value, "0 is not allowed: use 1 or more")),
+        Some(value) if value.value == 0 => Err(invalid_value(key, value, "0 is not allowed: use 1 or more")),
         Some(_) | None => Ok(()),
     }
 }
 
-fn listening(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
+fn listen_address(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
     let problem =
         format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", given.value);
-    let address: SocketAddr = given.value.parse().map_err(|_| wrong(key, given, &problem))?;
+    let address: SocketAddr = given.value.parse().map_err(|_| invalid_value(key, given, &problem))?;
     if address.port() == 0 {
-        return Err(wrong(key, given, "peers cannot connect to port 0: use 1 to 65535"));
+        return Err(invalid_value(key, given, "peers cannot connect to port 0: use 1 to 65535"));
     }
     Ok(address)
 }
 
 fn advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
     match &cluster.advertise_address {
-        Some(given) => parsed("cluster.advertise_address", given).map(Some),
+        Some(given) => parse_name("cluster.advertise_address", given).map(Some),
         None if bind.ip().is_unspecified() => Ok(None),
         None => Ok(bind.to_string().parse().ok()),
     }
@@ -611,25 +611,28 @@ fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, Conf
     let mut peers = BTreeSet::new();
     for (number, given) in raft.peers.iter().enumerate() {
         let key = format!("cluster.raft.peers[{number}]");
-        let peer: PeerName = parsed(&key, given)?;
+        let peer: PeerName = parse_name(&key, given)?;
         if own == Some(&peer) {
-            return Err(wrong(&key, given, "this is the node itself: list only the other nodes"));
+            return Err(invalid_value(&key, given, "this is the node itself: list only the other nodes"));
         }
         if !peers.insert(peer) {
-            return Err(wrong(&key, given, "this peer is listed twice: list each once"));
+            return Err(invalid_value(&key, given, "this peer is listed twice: list each once"));
         }
     }
     Ok(peers)
 }
 
-fn parsed<T: core::str::FromStr<Err = crate::base::id::NameError>>(
+fn parse_name<T: core::str::FromStr<Err = crate::base::id::NameError>>(
     key: &str,
     given: &Spanned<String>,
 ) -> Result<T, ConfigError> {
-    given.value.parse().map_err(|error: crate::base::id::NameError| wrong(key, given, &error.to_string()))
+    given
+        .value
+        .parse()
+        .map_err(|error: crate::base::id::NameError| invalid_value(key, given, &error.to_string()))
 }
 
-fn wrong<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
+fn invalid_value<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
     ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: redact(problem) }
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
-use super::founding::write_record;
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
+use super::founding::write_founding_record;
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
 use super::survivors::{find_running, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
@@ -80,12 +80,13 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if the node is running, if `out` exists, or if the database has no whole state of this node.
     pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
-        let (mut storage, owner) = self.look(&machine)?;
+        let (mut storage, owner) = self.open_read_only(&machine)?;
         let written = place_of(out).and_then(|(folder, name)| {
             back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
         });
-        Ok(written
-            .map_err(|error| if let BackupError::Io(error) = error { at(out, &error) } else { error })?)
+        Ok(written.map_err(|error| {
+            if let BackupError::Io(error) = error { with_path(out, &error) } else { error }
+        })?)
     }
 
     /// Does what `rivven-cluster restore --unsafe --yes` does, and replaces everything in the database of a state on disk.
@@ -100,8 +101,9 @@ impl NodeFile {
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(&self, mut machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
-        let open =
-            || Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?));
+        let open = || {
+            Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| with_path(from, &error))?))
+        };
         open()?.verify()?;
         self.restore_backup(open()?.for_machine(&mut machine)?)
     }
@@ -128,7 +130,7 @@ impl NodeFile {
         check_none_answers(&backup, &credentials, self.own_address()?)?;
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
-        self.begin_anew(lineage);
+        self.reset_caches(lineage);
         Ok(contents)
     }
 
@@ -154,8 +156,8 @@ impl NodeFile {
     /// [`OfflineError::Storage`] if the data directory is in use or cannot be written.
     pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
         let is_abandoned = abandon_restore_in(&self.runnable.data_dir)?;
-        if is_abandoned && self.is_new_founder() {
-            write_record(&SystemFolder::claim(&self.runnable.data_dir)?, &self.owner()?)?;
+        if is_abandoned && self.is_new_initial_member() {
+            write_founding_record(&SystemFolder::claim(&self.runnable.data_dir)?, &self.owner()?)?;
         }
         Ok(is_abandoned)
     }
@@ -184,7 +186,7 @@ impl NodeFile {
         let expected = self.owner();
         let is_ready =
             expected.as_ref().is_ok_and(|expected| backup.check_owner(expected).is_ok()) && !has(FIRST_TOKEN);
-        if !is_ready && self.path.ends_with(FILE) && has(MARK) && has(AUTHORITY) {
+        if !is_ready && self.path.ends_with(FILE) && has(MARKER) && has(AUTHORITY) {
             return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
         }
         backup.check_owner(&expected?)?;
@@ -198,7 +200,7 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node could not continue alone.
     pub fn verify_database(&self, mut machine: impl StateMachine) -> Result<u64, OfflineError> {
-        Ok(verify_database(&self.look(&machine)?.0.recover()?, &mut machine)?)
+        Ok(verify_database(&self.open_read_only(&machine)?.0.recover()?, &mut machine)?)
     }
 
     fn owner(&self) -> Result<Owner, NodeFileError> {
@@ -206,7 +208,7 @@ impl NodeFile {
         Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
     }
 
-    fn look(
+    fn open_read_only(
         &self,
         machine: &impl StateMachine,
     ) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
@@ -273,7 +275,7 @@ fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
 }
 
 /// Adds the path of the backup to an error.
-fn at(path: &Path, error: &io::Error) -> BackupError {
+fn with_path(path: &Path, error: &io::Error) -> BackupError {
     io::Error::new(error.kind(), format!("{}: {error}", redact_path(path).display())).into()
 }
 
@@ -308,7 +310,7 @@ impl NodeFile {
     /// Stores the lineage after a recovery, and forgets the addresses of the former members.
     #[doc(hidden)]
     pub fn note_recovery(&self, recovery: &ForcedRecovery) {
-        self.begin_anew(recovery.lineage(self.settings.node_id));
+        self.reset_caches(recovery.lineage(self.settings.node_id));
     }
 }
 

@@ -5,7 +5,7 @@ use core::time::Duration;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, line_of, positive, wrong};
+use super::{ConfigError, check_positive, invalid_value, line_of};
 use crate::node::Partitioning;
 use crate::partition::controller::{Settings, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;
@@ -64,13 +64,13 @@ pub(super) fn read(
     let replication_factor = number("replication_factor", given.replication_factor.as_ref())?;
     let replication_factor = replication_factor.unwrap_or(REPLICATION_FACTOR);
     let min_in_sync = number("min_in_sync", given.min_in_sync.as_ref())?;
-    if let (Some(min), Some(line)) = (min_in_sync, &given.min_in_sync)
+    if let (Some(min), Some(configured)) = (min_in_sync, &given.min_in_sync)
         && min > replication_factor
     {
         let problem = format!(
             "this many replicas can never be in sync: use at most replication_factor, which is {replication_factor}"
         );
-        return Err(wrong("cluster.partitioning.min_in_sync", line, &problem));
+        return Err(invalid_value("cluster.partitioning.min_in_sync", configured, &problem));
     }
     Ok(PartitioningSettings {
         node: Partitioning {
@@ -136,9 +136,10 @@ fn settings(given: &Section) -> Result<Settings, ConfigError> {
 /// Returns a number of 1 or more that fits into `T`.
 fn number<T: TryFrom<u64>>(key: &str, given: Option<&Spanned<u64>>) -> Result<Option<T>, ConfigError> {
     let key = format!("cluster.partitioning.{key}");
-    positive(&key, given)?;
+    check_positive(&key, given)?;
     let fits = |given: &Spanned<u64>| {
-        T::try_from(given.value).map_err(|_| wrong(&key, given, "the number is too large: use a smaller one"))
+        T::try_from(given.value)
+            .map_err(|_| invalid_value(&key, given, "the number is too large: use a smaller one"))
     };
     given.map(fits).transpose()
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, TlsPaths, wrong};
+use super::{ConfigError, TlsPaths, invalid_value};
 use crate::base::redact::find_key;
 
 /// The section `tls` of a file.
@@ -18,38 +18,46 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub(super) fn read(&self, folder: &Path) -> Result<TlsPaths, ConfigError> {
+    pub(super) fn read(&self, dir: &Path) -> Result<TlsPaths, ConfigError> {
         Ok(TlsPaths {
-            ca: read_pem_path("cluster.tls.ca", &self.ca, folder)?,
-            cert: read_pem_path("cluster.tls.cert", &self.cert, folder)?,
-            key: read_pem_path("cluster.tls.key", &self.key, folder)?,
+            ca: read_pem_path("cluster.tls.ca", &self.ca, dir)?,
+            cert: read_pem_path("cluster.tls.cert", &self.cert, dir)?,
+            key: read_pem_path("cluster.tls.key", &self.key, dir)?,
         })
     }
 }
 
 /// Like [`read`], but also rejects a key in any other form, which is safe because the file must exist.
-fn read_pem_path(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result<PathBuf, ConfigError> {
-    if find_key(&given.value.to_string_lossy()).is_some() && !folder.join(&given.value).exists() {
-        return Err(wrong(key, given, "this is the content of a file: save it as a file, and name its path"));
+fn read_pem_path(key: &str, given: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
+    if find_key(&given.value.to_string_lossy()).is_some() && !dir.join(&given.value).exists() {
+        return Err(invalid_value(
+            key,
+            given,
+            "this is the content of a file: save it as a file, and name its path",
+        ));
     }
-    read(key, given, folder)
+    read(key, given, dir)
 }
 
 /// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.
-pub(super) fn read(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result<PathBuf, ConfigError> {
+pub(super) fn read(key: &str, given: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
     let text = given.value.to_string_lossy();
     if text.is_empty() {
-        return Err(wrong(key, given, "the path is empty: for the directory of this file, use \".\""));
+        return Err(invalid_value(
+            key,
+            given,
+            "the path is empty: for the directory of this file, use \".\"",
+        ));
     }
-    let path = folder.join(&given.value);
+    let path = dir.join(&given.value);
     if text.contains("-----BEGIN") && !path.exists() {
-        return Err(wrong(key, given, "this is the content of a PEM file, and not a path"));
+        return Err(invalid_value(key, given, "this is the content of a PEM file, and not a path"));
     }
     let is_for_a_shell =
         text.starts_with('~') || text.split('/').any(|part| part.starts_with('$') || part.contains("${"));
     if is_for_a_shell && !path.exists() {
         let problem = format!("{text:?} is taken literally, without shell expansion: use the full path");
-        return Err(wrong(key, given, &problem));
+        return Err(invalid_value(key, given, &problem));
     }
     Ok(path)
 }

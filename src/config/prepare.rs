@@ -61,9 +61,9 @@ fn gossip(given: GossipSettings, address: &PeerName, bind: IpAddr, credentials: 
     let GossipSettings { bind_port, known_peers, timing, zone } = given;
     let name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
     let address = SocketAddr::new(gossip_ip(address.host(), bind), bind_port);
-    let own =
+    let is_own =
         |peer: &PeerName| name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
-    let seeds = known_peers.into_iter().filter(|peer| !own(peer)).collect();
+    let seeds = known_peers.into_iter().filter(|peer| !is_own(peer)).collect();
     let cluster = credentials.identity().cluster.clone();
     Gossip { cluster, address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
 }

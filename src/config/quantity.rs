@@ -94,14 +94,16 @@ impl<'a> Term<'a> {
     /// Splits a text into its first term and the rest.
     fn split(text: &'a str) -> Option<(Term<'a>, &'a str)> {
         let take = |text: &'a str, is_part: fn(char) -> bool| {
-            text.split_at(text.find(|it| !is_part(it)).unwrap_or(text.len()))
+            text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
         };
-        let (whole, rest) =
-            take(text.strip_prefix('+').unwrap_or(text), |it| it.is_ascii_digit() || it == '_');
-        let (fraction, rest) = take(rest.strip_prefix('.').unwrap_or(rest), |it| it.is_ascii_digit());
+        let (whole, rest) = take(text.strip_prefix('+').unwrap_or(text), |character| {
+            character.is_ascii_digit() || character == '_'
+        });
+        let (fraction, rest) =
+            take(rest.strip_prefix('.').unwrap_or(rest), |character| character.is_ascii_digit());
         let (unit, rest) = take(rest.trim_start(), char::is_alphabetic);
         whole
-            .starts_with(|it: char| it.is_ascii_digit())
+            .starts_with(|character: char| character.is_ascii_digit())
             .then_some((Term { whole, fraction, unit }, rest.trim_start()))
     }
 

@@ -3,13 +3,13 @@
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::{ConfigError, wrong};
+use super::{ConfigError, invalid_value};
 use crate::base::primitives::to_usize;
 use crate::flight::Payloads;
 use crate::quic::MemoryBudget;
 
 /// Minimum size of the ring buffer in bytes. A smaller one holds barely a second of a busy node's inputs.
-const BYTES_LEAST: u64 = 1024 * 1024;
+const BYTES_MIN: u64 = 1024 * 1024;
 
 /// Settings of the flight recorder.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -31,7 +31,7 @@ pub(super) struct Section {
 }
 
 impl Section {
-    pub(super) fn has_idle_keys(&self) -> bool {
+    pub(super) fn has_ignored_keys(&self) -> bool {
         self.enabled == Some(false) && (self.memory_bytes.is_some() || self.payloads.is_some())
     }
 }
@@ -40,11 +40,11 @@ impl Section {
 pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
     let bytes = match &given.memory_bytes {
         None => memory.recorder_bytes(),
-        Some(line) if line.value < BYTES_LEAST => {
-            let problem = format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
-            return Err(wrong("cluster.recorder.memory_bytes", line, &problem));
+        Some(configured) if configured.value < BYTES_MIN => {
+            let problem = format!("too small: use at least {BYTES_MIN} bytes, or `enabled: false`");
+            return Err(invalid_value("cluster.recorder.memory_bytes", configured, &problem));
         }
-        Some(line) => to_usize(line.value),
+        Some(configured) => to_usize(configured.value),
     };
     let settings = RecorderSettings { bytes, payloads: given.payloads.unwrap_or_default() };
     Ok(given.enabled.unwrap_or(true).then_some(settings))

@@ -26,7 +26,7 @@ use super::directive::{ENROLLED, FOUNDED};
 use super::file::NodeFile;
 use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARK};
+use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
 use super::offline::{OfflineError, check_none_answers};
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
@@ -41,7 +41,7 @@ use crate::quic::{
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
 
 /// Name of the configuration file while the data is being restored.
-const STAGED: &str = "node.yaml.restoring";
+const STAGED_FILE: &str = "node.yaml.restoring";
 
 /// Options for [`NodeFolder::restore`].
 #[derive(Clone, Debug, Default)]
@@ -70,8 +70,9 @@ impl Sources {
     /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
     fn name_for(&self, caller: Caller) -> Principal {
         let others = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
-        let is_usable =
-            |name: &Principal| !self.policy.revocations().any(|it| *it == Revocation::Name(*name));
+        let is_usable = |name: &Principal| {
+            !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*name))
+        };
         let mut names = [caller.into()].into_iter().chain(others);
         names.find(|name| caller != Caller::Operator || is_usable(name)).unwrap_or(caller.into())
     }
@@ -110,7 +111,7 @@ impl NodeFolder {
         let text = ENROLLED.add_to(&self.restored_text(&owner, &address, earlier.as_ref(), options)?);
         let data_dir = Settings::parse(&text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
-        if earlier.is_none() && self.path().join(STAGED).exists() {
+        if earlier.is_none() && self.path().join(STAGED_FILE).exists() {
             restart_restore(&data)?;
         }
         check_vacant(&data)?;
@@ -135,26 +136,26 @@ impl NodeFolder {
         let prepare = || {
             remove_if_present(&self.path().join(FIRST_TOKEN))?;
             if earlier.is_none() {
-                return self.write(STAGED, &text);
+                return self.write(STAGED_FILE, &text);
             }
-            remove_if_present(&self.path().join(STAGED))?;
+            remove_if_present(&self.path().join(STAGED_FILE))?;
             self.write(FILE, &text)
         };
-        prepare().map_err(|error| self.failed(error))?;
+        prepare().map_err(|error| self.io_error(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let contents = backup.restore_to(&data, |data| SegmentStorage::open(data, &owner, salt))?;
         if let Err(error) = self.mark_data() {
             // A repeated restore would reject the complete data.
             restart_restore(&data)?;
-            return Err(self.failed(error).into());
+            return Err(self.io_error(error).into());
         }
         drop(data);
         if earlier.is_none() {
             let published =
-                fs::rename(self.path().join(STAGED), self.file()).and_then(|()| sync(self.path()));
-            published.map_err(|error| self.failed(error))?;
+                fs::rename(self.path().join(STAGED_FILE), self.file()).and_then(|()| sync(self.path()));
+            published.map_err(|error| self.io_error(error))?;
         }
-        NodeFile::read(&self.file())?.begin_anew(lineage);
+        NodeFile::read(&self.file())?.reset_caches(lineage);
         Ok(contents)
     }
 
@@ -162,7 +163,7 @@ impl NodeFolder {
     fn mark_data(&self) -> io::Result<()> {
         let data = self.path().join("data");
         if data.is_dir() {
-            fs::write(data.join(MARK), "")?;
+            fs::write(data.join(MARKER), "")?;
             sync(&data)?;
         }
         Ok(())
@@ -225,7 +226,7 @@ impl NodeFolder {
                 &options.node,
             ));
             changes.extend((!settings.votes).then(|| template::setting(Some("raft"), "learner", &false)));
-            decode(&fs::read(self.file()).map_err(|error| self.failed(error))?).unwrap_or_default()
+            decode(&fs::read(self.file()).map_err(|error| self.io_error(error))?).unwrap_or_default()
         } else {
             let shared =
                 SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
@@ -244,7 +245,7 @@ impl NodeFolder {
     fn write_credentials(&self, owner: &Owner, sources: &Sources, text: &str) -> Result<(), FolderError> {
         let from = &sources.authority;
         let authority = Authority::read(from)?;
-        let failed = |error| self.failed(error);
+        let io_error = |error| self.io_error(error);
         let earlier = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
@@ -260,9 +261,9 @@ impl NodeFolder {
             Ok(())
         };
         if fs::read(self.file()).is_ok_and(|found| found != text.as_bytes()) {
-            keep(FILE).map_err(failed)?;
+            keep(FILE).map_err(io_error)?;
         }
-        fs::create_dir_all(self.path().join(AUTHORITY)).map_err(failed)?;
+        fs::create_dir_all(self.path().join(AUTHORITY)).map_err(io_error)?;
         let files = [
             ("authority/ca.key", from.join("ca.key")),
             ("authority/ca.pem", from.join("ca.pem")),
@@ -270,17 +271,17 @@ impl NodeFolder {
         ];
         for (name, source) in files {
             let path = self.path().join(name);
-            let whole = fs::read(&source).map_err(failed)?;
+            let whole = fs::read(&source).map_err(io_error)?;
             let content = if name.ends_with(".key") { whole.clone() } else { read_without_keys(&source)? };
             if fs::read(&path).is_ok_and(|found| found == whole || found == content) {
                 continue;
             }
-            keep(name).map_err(failed)?;
+            keep(name).map_err(io_error)?;
             // The target is another CA, which others may still use.
             if name.starts_with(AUTHORITY) && path.is_symlink() {
-                fs::remove_file(&path).map_err(failed)?;
+                fs::remove_file(&path).map_err(io_error)?;
             }
-            self.write(name, content).map_err(failed)?;
+            self.write(name, content).map_err(io_error)?;
         }
         for (name, caller) in
             [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]
@@ -295,7 +296,7 @@ impl NodeFolder {
                     && sources.policy.check_revocations(&found.sender()).is_ok()
             };
             if !files.read().is_ok_and(is_accepted) {
-                names.iter().try_for_each(|name| keep(name)).map_err(failed)?;
+                names.iter().try_for_each(|name| keep(name)).map_err(io_error)?;
                 authority
                     .issue_lasting(sources.name_for(caller), owner.cluster.clone())?
                     .write(&files.certificate, &files.key)?;

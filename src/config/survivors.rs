@@ -13,22 +13,22 @@ use crate::node::{LinkState, Status};
 use crate::quic::{Client, ClientConfig, Credentials, Environment};
 
 /// Time for which an address may be silent before it counts as free.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the first finding that `judge` makes in the answer of a node. A node that rejects the request has no status.
+/// Returns the first finding that `check` makes in the answer of a node. A node that rejects the request has no status.
 ///
 /// A node with another CA does not count: it can neither be stopped nor take commands.
 pub(super) fn find_running<T: Send>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    judge: impl Fn(PeerName, Option<&Status>) -> Option<T> + Sync,
+    check: impl Fn(PeerName, Option<&Status>) -> Option<T> + Sync,
 ) -> std::io::Result<Option<T>> {
     if addresses.is_empty() {
         return Ok(None);
     }
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let found = runtime.block_on(first_to_answer(credentials, addresses, &judge));
+        let found = runtime.block_on(first_to_answer(credentials, addresses, &check));
         // A DNS lookup may still be blocked.
         runtime.shutdown_background();
         found
@@ -48,23 +48,23 @@ pub(super) fn reaches_quorum(status: &Status) -> bool {
 async fn first_to_answer<T>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    judge: impl Fn(PeerName, Option<&Status>) -> Option<T>,
+    check: impl Fn(PeerName, Option<&Status>) -> Option<T>,
 ) -> std::io::Result<Option<T>> {
-    let config = ClientConfig { addresses: addresses.clone(), timeout: PATIENCE };
+    let config = ClientConfig { addresses: addresses.clone(), timeout: PROBE_TIMEOUT };
     let client =
         Client::open(&Environment::for_client()?, credentials, config).map_err(std::io::Error::other)?;
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for address in addresses {
         let client = client.clone();
-        asked.spawn(async move { (timeout(PATIENCE, client.status(&address)).await, address) });
+        requests.spawn(async move { (timeout(PROBE_TIMEOUT, client.status(&address)).await, address) });
     }
     let mut found = None;
     while found.is_none()
-        && let Some(answer) = asked.join_next().await
+        && let Some(answer) = requests.join_next().await
     {
         found = match answer {
-            Ok((Ok(Ok(status)), address)) => judge(address, Some(&status)),
-            Ok((Ok(Err(ClientError::Rejected(_))), address)) => judge(address, None),
+            Ok((Ok(Ok(status)), address)) => check(address, Some(&status)),
+            Ok((Ok(Err(ClientError::Rejected(_))), address)) => check(address, None),
             _ => None,
         };
     }

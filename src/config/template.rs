@@ -9,7 +9,7 @@ use crate::base::id::{NodeId, PeerName};
 use crate::quic::{Setting, SharedSettings};
 
 /// Offset from a node's port to its gossip port. Nodes on one host usually have adjacent ports.
-const GOSSIP_PORT_DISTANCE: u16 = 1000;
+const GOSSIP_PORT_OFFSET: u16 = 1000;
 
 /// The sections that a joining node inherits, each with the keys that depend on the host.
 const INHERITED: [(&str, &[&str]); 4] = [
@@ -19,13 +19,13 @@ const INHERITED: [(&str, &[&str]); 4] = [
     ("limits", &[]),
 ];
 /// Keys of `limits` that must be equal on all nodes.
-const EQUAL: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
+const CLUSTER_WIDE_LIMITS: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
 const TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
 const DEFAULTS: &str =
     "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
 /// The key from which others take their defaults. A joining node inherits it instead of them.
-const BUDGET: &str = "memory_bytes";
+const BUDGET_KEY: &str = "memory_bytes";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
 #[derive(Clone, Debug, Default)]
@@ -48,13 +48,16 @@ pub(super) fn shared(settings: &Settings) -> SharedSettings {
             key("replication_factor", &given.replication_factor),
             key("virtual_nodes", &given.virtual_nodes),
         ];
-        always.into_iter().chain(given.min_in_sync.map(|least| key("min_in_sync", &least))).collect()
+        always
+            .into_iter()
+            .chain(given.min_in_sync.map(|min_in_sync| key("min_in_sync", &min_in_sync)))
+            .collect()
     });
     let own = inherited(settings);
     let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|it| is_budget(it)));
     let defaults = change(DEFAULTS, &budget).unwrap_or_default();
     // The file of a joining node may have other values for these.
-    let equal = own.iter().filter(|it| EQUAL.contains(&it.key.as_str())).cloned().collect();
+    let equal = own.iter().filter(|it| CLUSTER_WIDE_LIMITS.contains(&it.key.as_str())).cloned().collect();
     let changed = [budget, missing(&defaults, own.iter()), equal].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
 }
@@ -74,9 +77,9 @@ fn inherited(settings: &Settings) -> Vec<Setting> {
         let Some((key, value)) = line.strip_prefix("    ").and_then(|line| line.split_once(": ")) else {
             section = line.trim().trim_end_matches(':');
             return section
-                .strip_prefix(BUDGET)?
+                .strip_prefix(BUDGET_KEY)?
                 .strip_prefix(": ")
-                .map(|bytes| setting(None, BUDGET, bytes));
+                .map(|bytes| setting(None, BUDGET_KEY, bytes));
         };
         INHERITED.iter().find(|(name, own)| *name == section && !own.contains(&key))?;
         Some(setting(Some(section), key, value))
@@ -85,7 +88,7 @@ fn inherited(settings: &Settings) -> Vec<Setting> {
 }
 
 fn is_budget(setting: &Setting) -> bool {
-    setting.section.is_none() && setting.key == BUDGET
+    setting.section.is_none() && setting.key == BUDGET_KEY
 }
 
 /// Returns the settings that differ from those of a file.
@@ -123,7 +126,7 @@ pub(super) fn bind_address(address: &PeerName) -> SocketAddr {
 }
 
 fn gossip_port(address: &PeerName) -> u16 {
-    address.port().checked_add(GOSSIP_PORT_DISTANCE).unwrap_or_else(|| address.port() - GOSSIP_PORT_DISTANCE)
+    address.port().checked_add(GOSSIP_PORT_OFFSET).unwrap_or_else(|| address.port() - GOSSIP_PORT_OFFSET)
 }
 
 fn list(peers: &[PeerName]) -> String {

@@ -273,8 +273,8 @@ fn a_section_without_keys_has_its_defaults() {
 #[test]
 fn utf16_byte_order_marks_and_crlf_are_accepted() {
     let expected = parse(PUBLISHED).unwrap();
-    let wide = |mark: &[u8], unit: fn(u16) -> [u8; 2]| {
-        [mark, &PUBLISHED.encode_utf16().flat_map(unit).collect::<Vec<u8>>()].concat()
+    let wide = |marker: &[u8], unit: fn(u16) -> [u8; 2]| {
+        [marker, &PUBLISHED.encode_utf16().flat_map(unit).collect::<Vec<u8>>()].concat()
     };
     let saved = [
         [&b"\xef\xbb\xbf"[..], PUBLISHED.as_bytes()].concat(),

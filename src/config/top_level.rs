@@ -7,7 +7,7 @@ use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// Keys that belong under `cluster`. At the top level, they are indentation mistakes and must not be ignored.
-const INNER: [&str; 15] = [
+const CLUSTER_KEYS: [&str; 15] = [
     "node_id",
     "name",
     "bind_address",
@@ -68,7 +68,7 @@ impl<'de> Deserialize<'de> for Key {
         if key.starts_with(char::is_whitespace) {
             return Err(Error::unknown_field(&key, &["cluster"]));
         }
-        if INNER.contains(&key.as_str()) {
+        if CLUSTER_KEYS.contains(&key.as_str()) {
             let advice = "indent it under `cluster`, or rename it if it is your own section";
             return Err(Error::custom(format_args!("`{key}` is reserved for the node's settings: {advice}")));
         }

@@ -128,7 +128,7 @@ pub(super) enum Digests {
     /// The length and the hash, for original payloads.
     Hashed(Key),
     /// The length and the hash, for payloads that are hashed already.
-    Disguised,
+    AlreadyHashed,
 }
 
 impl Digests {
@@ -138,7 +138,7 @@ impl Digests {
         match self {
             Digests::Lengths => return (digest, 0),
             Digests::Hashed(key) => digest = key.hash(bytes),
-            Digests::Disguised => digest[..count].copy_from_slice(&bytes[..count]),
+            Digests::AlreadyHashed => digest[..count].copy_from_slice(&bytes[..count]),
         }
         (digest, count)
     }
@@ -161,13 +161,13 @@ impl Disguise for Digests {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // A replay has these bytes as they are, and cannot hash them.
         let is_kept = matches!(self, Digests::Hashed(_)) && redaction::keeps_head(bytes);
-        if is_kept { Digests::Disguised.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
+        if is_kept { Digests::AlreadyHashed.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
         let command = match self {
             Digests::Lengths => None,
-            Digests::Hashed(_) | Digests::Disguised => session::command_in(bytes),
+            Digests::Hashed(_) | Digests::AlreadyHashed => session::command_in(bytes),
         };
         self.digest_of(bytes, command.map_or(&[], |(_, command)| command))
     }
@@ -210,7 +210,7 @@ mod tests {
     fn is_kept(what: &str, bytes: &[u8], other: &[u8], write: fn(&dyn Disguise, &[u8]) -> Cover) {
         let hashes = Hashes::new(KEY);
         let digests = Digests::Hashed(KEY);
-        let masked = Digests::Disguised;
+        let masked = Digests::AlreadyHashed;
         let disguise = write(&hashes, bytes);
         assert_eq!(disguise.as_ref().len(), bytes.len(), "{what}");
         assert_eq!(write(&digests, bytes), write(&masked, disguise.as_ref()), "{what}");

@@ -82,10 +82,11 @@ impl Flight {
             return Err(FlightError::OtherVersion { version, format });
         }
         let malformed = |error: codec::CodecError| FlightError::Malformed(error.to_string());
-        let (reason, payloads, key, image) = codec::decode_state(unframed(&mut rest)?).map_err(malformed)?;
+        let (reason, payloads, key, image) =
+            codec::decode_state(read_frame(&mut rest)?).map_err(malformed)?;
         let mut flight = Flight { reason, payloads, key, image, steps: Vec::new() };
         loop {
-            let mut row = unframed(&mut rest)?;
+            let mut row = read_frame(&mut rest)?;
             if row.is_empty() {
                 break;
             }
@@ -107,7 +108,7 @@ pub struct Chunks<I> {
     /// Hashes that replace the payloads; `None` writes the payloads unchanged.
     hashes: Option<Arc<Hashes>>,
     written: usize,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
@@ -128,9 +129,9 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         head.extend_from_slice(&FLIGHT_FORMAT.to_le_bytes());
         head.push(length);
         head.extend_from_slice(VERSION.as_bytes());
-        let rest = hidden(hashes.as_ref(), || codec::encode(&(reason, payloads, key, image)));
-        frame(&rest, &mut head);
-        Chunks { head: Some(head), steps, hashes, written: 0, is_over: false }
+        let rest = redacted(hashes.as_ref(), || codec::encode(&(reason, payloads, key, image)));
+        write_frame(&rest, &mut head);
+        Chunks { head: Some(head), steps, hashes, written: 0, is_finished: false }
     }
 
     /// Returns the number of steps encoded so far.
@@ -155,37 +156,37 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        if self.is_over {
+        if self.is_finished {
             return None;
         }
         if let Some(head) = self.head.take() {
             return Some(head);
         }
         let hashes = self.hashes.clone();
-        let row = hidden(hashes.as_ref(), || self.row());
-        self.is_over = row.is_empty();
+        let row = redacted(hashes.as_ref(), || self.row());
+        self.is_finished = row.is_empty();
         let mut chunk = Vec::with_capacity(row.len() + 16);
-        frame(&row, &mut chunk);
+        write_frame(&row, &mut chunk);
         Some(chunk)
     }
 }
 
 /// Runs `work`, and replaces payloads that it encodes if there are `hashes`.
-fn hidden<T>(hashes: Option<&Arc<Hashes>>, work: impl FnOnce() -> T) -> T {
+fn redacted<T>(hashes: Option<&Arc<Hashes>>, work: impl FnOnce() -> T) -> T {
     match hashes {
         Some(hashes) => disguised(Arc::<Hashes>::clone(hashes), work),
         None => work(),
     }
 }
 
-fn frame(bytes: &[u8], into: &mut Vec<u8>) {
+fn write_frame(bytes: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&to_u64(bytes.len()).to_le_bytes());
     into.extend_from_slice(&xxh3_64(bytes).to_le_bytes());
     into.extend_from_slice(bytes);
 }
 
 /// Removes the first frame from `rest`, and returns its content after checking the checksum.
-fn unframed<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], FlightError> {
+fn read_frame<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], FlightError> {
     let (length, after) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
     let (checksum, after) = after.split_first_chunk().ok_or(FlightError::Damaged)?;
     let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| FlightError::Damaged)?;

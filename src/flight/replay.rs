@@ -132,7 +132,7 @@ impl Digester {
     /// Creates a digester. With a `key`, payloads are expected unchanged; without one, they are expected to be hashed
     /// already.
     pub(super) fn new(key: Option<Key>) -> Digester {
-        let contents = Arc::new(key.map_or(Digests::Disguised, Digests::Hashed));
+        let contents = Arc::new(key.map_or(Digests::AlreadyHashed, Digests::Hashed));
         Digester { contents, lengths: Arc::new(Digests::Lengths), buffer: Vec::new() }
     }
 
@@ -146,9 +146,9 @@ impl Digester {
             codec::encode_into(&(peer, to, term, previous, commit, last), &mut self.buffer);
             return Digest(xxh3_64(&self.buffer));
         }
-        let is_answer = matches!(output, Output::Reply { .. });
-        let active_disguise = Arc::clone(if is_answer { &self.contents } else { &self.lengths });
-        disguised(active_disguise, || codec::encode_into(output, &mut self.buffer));
+        let is_reply = matches!(output, Output::Reply { .. });
+        let digests = Arc::clone(if is_reply { &self.contents } else { &self.lengths });
+        disguised(digests, || codec::encode_into(output, &mut self.buffer));
         Digest(xxh3_64(&self.buffer))
     }
 }

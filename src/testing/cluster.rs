@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which a shutdown waits until the nodes have hashed their states.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks while it waits.
-const INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster of real nodes for a `#[tokio::test]`.
 ///
@@ -199,7 +199,7 @@ impl TestCluster {
                 return Ok(leader);
             }
             let ids = Vec::from_iter(self.connected().map(|(id, _)| id.value()));
-            deadline.pause(format!("the connected nodes {ids:?} have no leader")).await?;
+            deadline.wait(format!("the connected nodes {ids:?} have no leader")).await?;
         }
     }
 
@@ -211,10 +211,10 @@ impl TestCluster {
     pub async fn wait_ready(&self) -> Result<(), TestClusterError> {
         let deadline = Deadline::start();
         for (&id, process) in self.processes.iter().filter(|(id, _)| !self.isolated.contains(id)) {
-            while let Some(obstacle) =
-                process.obstacle().await.map_err(|error| TestClusterError::Node { id, error })?
+            while let Some(not_ready_reason) =
+                process.not_ready_reason().await.map_err(|error| TestClusterError::Node { id, error })?
             {
-                deadline.pause(format!("node {id} is not ready ({obstacle})")).await?;
+                deadline.wait(format!("node {id} is not ready ({not_ready_reason})")).await?;
             }
         }
         Ok(())
@@ -371,7 +371,7 @@ impl TestCluster {
             && is_due()
             && Instant::now() < deadline
         {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -483,11 +483,11 @@ impl Deadline {
     }
 
     /// Waits until the next check. `what` describes the present state, for the error.
-    async fn pause(&self, what: String) -> Result<(), TestClusterError> {
+    async fn wait(&self, what: String) -> Result<(), TestClusterError> {
         if Instant::now() >= self.0 {
             return Err(TestClusterError::Timeout { what, waited: TIMEOUT });
         }
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
@@ -532,7 +532,7 @@ mod tests {
     #[tokio::test]
     async fn wait_for_a_leader_times_out() {
         let cluster = unstarted();
-        tokio::time::pause();
+        tokio::time::wait();
         let error = cluster.leader().await.unwrap_err();
         assert_eq!(error.to_string(), "the connected nodes [] have no leader after 30 s");
     }

@@ -81,18 +81,18 @@ impl Process {
     }
 
     /// Describes why the node is not ready. Fails if it has stopped.
-    pub(super) async fn obstacle(&self) -> Result<Option<String>, RaftNodeError> {
+    pub(super) async fn not_ready_reason(&self) -> Result<Option<String>, RaftNodeError> {
         let reply = self.control.handle.request(Caller::Operator, NodeRequest::Health.into()).await;
         match reply.as_ref().and_then(Health::of_reply) {
             Some(Health { ready: Err(reason), .. }) => Ok(Some(reason.to_string())),
-            Some(_) => Ok(self.obstacle_to_partitions().await),
+            Some(_) => Ok(self.partitions_not_ready_reason().await),
             None if self.is_running() => Ok(Some("it does not answer".to_owned())),
             None => Err(self.control.stopped().await.err().unwrap_or(RaftNodeError::Stopped)),
         }
     }
 
     /// Describes why a new topic would leave this node out. A node without replicas is ready in spite of that.
-    async fn obstacle_to_partitions(&self) -> Option<String> {
+    async fn partitions_not_ready_reason(&self) -> Option<String> {
         let id = self.hosts_partitions_as?;
         match self
             .control

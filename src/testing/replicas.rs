@@ -79,7 +79,7 @@ impl State {
         if first.lineage != report.lineage {
             *first = report;
         }
-        let place = match subject {
+        let difference = match subject {
             Subject::AnswersAfter(after) if own.has_other_answers(&first.fingerprint) => {
                 Some(format!("other answers between index {after} and {}", own.until))
             }
@@ -88,13 +88,13 @@ impl State {
             }
             Subject::AnswersAfter(_) | Subject::State => None,
         };
-        if let Some(place) = place {
+        if let Some(difference) = difference {
             let other = if first.node == node {
                 "before its restart".to_owned()
             } else {
                 format!("node {}", first.node)
             };
-            self.divergence.get_or_insert(format!("node {node} has {place} than {other}"));
+            self.divergence.get_or_insert(format!("node {node} has {difference} than {other}"));
         }
         if self.reports.len() > FINGERPRINTS_MAX {
             self.reports.pop_first();

@@ -284,7 +284,7 @@ impl Channel {
 
     fn handle_answers(&mut self, now: Instant, call: &Call, exchanged: Exchanged) {
         let Exchanged { cluster, mailbox, answers } = exchanged;
-        self.window.note_round_trip(now.saturating_since(call.sent_at));
+        self.window.record_round_trip(now.saturating_since(call.sent_at));
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
         if bytes > 0 {

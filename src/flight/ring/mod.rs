@@ -70,8 +70,8 @@ impl Blocks {
         let Blocks { mut full, current, mut free, .. } = self;
         full.push(current);
         full.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
-        for vec in full.iter_mut() {
-            vec.clear();
+        for block in full.iter_mut() {
+            block.clear();
         }
         free.append(&mut full);
         let current = free.pop().unwrap_or_default();
@@ -119,11 +119,11 @@ pub struct Ring {
     /// States of the snapshots that the node held when it last settled, or has built since.
     shared: Vec<Bytes>,
     /// Bytes of an incomplete snapshot that the node held when it last settled.
-    shared_parts: u64,
+    received_chunk_bytes: u64,
     /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
-    begins_anew: bool,
+    must_restart: bool,
     /// Whether a part of a snapshot has arrived since the last snapshot was saved.
-    has_received: bool,
+    has_received_chunk: bool,
     /// Halves that were dropped last.
     discarded: Vec<Half>,
 }
@@ -155,16 +155,17 @@ impl Ring {
             newer: None,
             is_settled: true,
             shared: Vec::new(),
-            shared_parts: 0,
-            begins_anew: false,
-            has_received: false,
+            received_chunk_bytes: 0,
+            must_restart: false,
+            has_received_chunk: false,
             discarded: Vec::new(),
         }
     }
 
     /// Records an input. Call this before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
-        self.has_received |= matches!(input, Input::Message { message, .. } if message.is_snapshot_chunk());
+        self.has_received_chunk |=
+            matches!(input, Input::Message { message, .. } if message.is_snapshot_chunk());
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };
@@ -184,10 +185,10 @@ impl Ring {
     pub fn output(&mut self, output: &Output) {
         if let Output::SaveSnapshot(snapshot) = output {
             // A snapshot that the node built itself shares its memory with the recorded state.
-            let is_own = self.shared.iter().any(|state| is_same(state, &snapshot.state));
+            let is_own = self.shared.iter().any(|state| shares_memory(state, &snapshot.state));
             // So does a large one that it has joined. Earlier images would keep all its parts.
-            let has_received = core::mem::take(&mut self.has_received);
-            self.begins_anew |= (!is_own || has_received) && self.payloads == Payloads::Hashed;
+            let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
+            self.must_restart |= (!is_own || has_received_chunk) && self.payloads == Payloads::Hashed;
         }
         if self.newer.is_some() {
             let digest = self.digests.of(output);
@@ -200,9 +201,9 @@ impl Ring {
         self.said(node);
         let released = self.take_released(node);
         let Some(newer) = &mut self.newer else {
-            self.newer = begin(node);
+            self.newer = start_half(node);
             self.is_settled = true;
-            self.begins_anew = false;
+            self.must_restart = false;
             return;
         };
         if !core::mem::replace(&mut self.is_settled, true) {
@@ -210,16 +211,17 @@ impl Ring {
         }
         newer.released = newer.released.saturating_add(released);
         let length = newer.steps.length;
-        if self.begins_anew || newer.bytes() >= self.bytes / 2 {
-            let has_turned = self.turn(node);
-            if !has_turned && length > self.bytes && node.halted().is_none() {
+        if self.must_restart || newer.bytes() >= self.bytes / 2 {
+            let has_rotated = self.rotate(node);
+            if !has_rotated && length > self.bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
                 self.older = None;
                 self.newer = None;
             }
         }
-        let room = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
-        self.discarded.extend(self.older.take_if(|older| older.released > 0 && older.bytes() > room));
+        let capacity_left = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
+        self.discarded
+            .extend(self.older.take_if(|older| older.released > 0 && older.bytes() > capacity_left));
     }
 
     /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
@@ -235,7 +237,7 @@ impl Ring {
     pub fn take(&mut self, reason: Reason) -> Option<Tape> {
         let older = self.older.take();
         let newer = self.newer.take();
-        if core::mem::take(&mut self.begins_anew) {
+        if core::mem::take(&mut self.must_restart) {
             return None;
         }
         let (Half { image, steps, mut built, .. }, more) = match (older, newer) {
@@ -256,29 +258,29 @@ impl Ring {
 
     /// Returns the number of bytes of snapshots that the node has released since it last settled.
     fn take_released<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
-        let is_released = |state: &mut Bytes| !node.snapshot_states().any(|held| is_same(held, state));
+        let is_released = |state: &mut Bytes| !node.snapshot_states().any(|held| shares_memory(held, state));
         let states: usize = self.shared.extract_if(.., is_released).map(|state| state.len()).sum();
         for held in node.snapshot_states() {
-            if !self.shared.iter().any(|state| is_same(state, held)) {
+            if !self.shared.iter().any(|state| shares_memory(state, held)) {
                 self.shared.push(held.clone());
             }
         }
-        let before = core::mem::replace(&mut self.shared_parts, node.snapshot_bytes_received());
-        let parts = if self.shared_parts < before { before } else { 0 };
+        let before = core::mem::replace(&mut self.received_chunk_bytes, node.snapshot_bytes_received());
+        let parts = if self.received_chunk_bytes < before { before } else { 0 };
         states.saturating_add(to_usize(parts))
     }
 
     /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
-    fn turn<S>(&mut self, node: &Node<S>) -> bool {
-        let Some(mut next) = begin(node) else { return false };
+    fn rotate<S>(&mut self, node: &Node<S>) -> bool {
+        let Some(mut next) = start_half(node) else { return false };
         self.discarded.clear();
         if let Some(mut older) = self.older.take() {
             next.steps = core::mem::take(&mut older.steps).cleared();
             self.discarded.push(older);
         }
         self.older = self.newer.replace(next);
-        self.discarded.extend(self.older.take_if(|_| self.begins_anew));
-        self.begins_anew = false;
+        self.discarded.extend(self.older.take_if(|_| self.must_restart));
+        self.must_restart = false;
         true
     }
 
@@ -291,14 +293,14 @@ impl Ring {
 }
 
 /// Takes an image of the node for a new half; returns `None` if that is not possible now.
-fn begin<S>(node: &Node<S>) -> Option<Half> {
+fn start_half<S>(node: &Node<S>) -> Option<Half> {
     let image = Box::new(node.image()?);
     node.overhear();
     Some(Half { image, steps: Blocks::default(), built: Vec::new(), released: 0 })
 }
 
 /// Returns whether two states share their memory.
-fn is_same(one: &Bytes, other: &Bytes) -> bool {
+fn shares_memory(one: &Bytes, other: &Bytes) -> bool {
     one.as_ptr() == other.as_ptr()
 }
 
@@ -347,9 +349,9 @@ impl Iterator for Steps {
         let rest = &self.block[self.read..];
         let read = codec::decode_prefix::<StoredStep<'_>>(rest);
         debug_assert!(read.is_ok(), "what was written can be read");
-        let (kept, length) = read.ok()?;
+        let (stored, length) = read.ok()?;
         self.read += length;
-        Some(match kept {
+        Some(match stored {
             StoredStep::Input(now, input) => Step::Input(now, input.into_owned()),
             StoredStep::Timeout(now) => Step::Timeout(now),
             StoredStep::Output(digest) => Step::Output(digest),

@@ -29,7 +29,7 @@ pub(super) fn of_keys(cluster: &Cluster) -> Vec<String> {
             "limits.connections_max admits no further clients; also raise limits.client_connections_max",
         ),
         (
-            cluster.recorder.has_idle_keys(),
+            cluster.recorder.has_ignored_keys(),
             "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`",
         ),
     ];
@@ -89,10 +89,13 @@ impl NodeFile {
 fn tiny_times(settings: &Settings) -> Vec<String> {
     let times = [
         ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
-        ("gossip.suspect_timeout_ms", settings.gossip.as_ref().and_then(|it| it.timing.suspicion_min)),
+        (
+            "gossip.suspect_timeout_ms",
+            settings.gossip.as_ref().and_then(|section| section.timing.suspicion_min),
+        ),
         (
             "partitioning.replica_lag_max_ms",
-            settings.partitioning.as_ref().map(|it| it.node.replicas.replica.lag_max),
+            settings.partitioning.as_ref().map(|section| section.node.replicas.replica.lag_max),
         ),
     ];
     let tiny = times
