@@ -156,10 +156,12 @@ impl Frame {
         };
         let (header, body) = bytes[start..].split_at_mut(HEADER_BYTES);
         let length = body.len();
-        let encoded_length = u32::try_from(length).ok().filter(|_| length <= longest);
-        let Some(encoded_length) = encoded_length else {
-            bytes.truncate(start);
-            return Err(WireError::TooLong { length });
+        let encoded_length = match u32::try_from(length) {
+            Ok(encoded_length) if length <= longest => encoded_length,
+            Ok(_) | Err(_) => {
+                bytes.truncate(start);
+                return Err(WireError::TooLong { length });
+            }
         };
         header[..4].copy_from_slice(&[VERSION, kind, 0, 0]);
         header[4..8].copy_from_slice(&encoded_length.to_le_bytes());
@@ -203,15 +205,15 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES - buffer.len() });
     };
-    let [version, kind, reserved @ ..] = *header;
-    let [r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = reserved;
+    let [version, kind, r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = *header;
+    let reserved = u16::from_le_bytes([r0, r1]);
     let length = to_usize(u32::from_le_bytes([l0, l1, l2, l3]));
     let expected = u32::from_le_bytes([c0, c1, c2, c3]);
     if version != VERSION {
         return Err(WireError::Version { found: version });
     }
-    if [r0, r1] != [0, 0] {
-        return Err(WireError::Reserved { found: u16::from_le_bytes([r0, r1]) });
+    if reserved != 0 {
+        return Err(WireError::Reserved { found: reserved });
     }
     if length > FRAME_BYTES_MAX {
         return Err(WireError::TooLong { length });

@@ -67,16 +67,18 @@ pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError>
 
 /// Returns whether a value is encoded as these bytes.
 pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
-    let mut rest = Expected(bytes);
-    bincode::serde::encode_into_writer(value, &mut rest, FORMAT).is_ok() && rest.0.is_empty()
+    let mut expected = Expected { rest: bytes };
+    bincode::serde::encode_into_writer(value, &mut expected, FORMAT).is_ok() && expected.rest.is_empty()
 }
 
 /// A writer that fails unless it gets these bytes.
-struct Expected<'a>(&'a [u8]);
+struct Expected<'a> {
+    rest: &'a [u8],
+}
 
 impl bincode::enc::write::Writer for Expected<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0 = self.0.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
+        self.rest = self.rest.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
         Ok(())
     }
 }
@@ -117,18 +119,20 @@ pub fn encoded_length<T: Serialize>(value: &T) -> usize {
 
 /// Returns whether an encoded value is longer than `bytes`, without measuring further. `None` if it cannot be encoded.
 pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes: usize) -> Option<bool> {
-    match bincode::serde::encode_into_writer(value, Budget(bytes), FORMAT) {
+    match bincode::serde::encode_into_writer(value, Budget { remaining: bytes }, FORMAT) {
         Ok(()) => Some(false),
         Err(error) => matches!(error, EncodeError::UnexpectedEnd).then_some(true),
     }
 }
 
 /// Discards what is written, and fails after this many bytes.
-struct Budget(usize);
+struct Budget {
+    remaining: usize,
+}
 
 impl bincode::enc::write::Writer for Budget {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0 = self.0.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        self.remaining = self.remaining.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
         Ok(())
     }
 }

@@ -20,14 +20,27 @@ const QUIET_BYTES: u64 = 16 * 1024;
 /// Factor by which its other bytes delay it less.
 const QUIET_FACTOR: u64 = 1024;
 
-/// The place of an item in its queue: the virtual time at which it leaves, and a serial number.
-pub(crate) type Turn = (u64, u64);
+/// The position of an item in its queue.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Turn {
+    /// Virtual time at which the item leaves.
+    time: u64,
+    serial: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Queued<F, T> {
+    flow: F,
+    /// Virtual times at which the item starts and ends.
+    span: Range<u64>,
+    item: T,
+}
 
 /// Items of type `T` that wait, each of a flow of type `F`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
-    /// The items with their flows, starts and ends.
-    items: SortedMap<Turn, (F, Range<u64>, T)>,
+    items: SortedMap<Turn, Queued<F, T>>,
+    /// Start and serial number of each item.
     starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     waiting: SortedMap<F, usize>,
@@ -40,8 +53,15 @@ pub(crate) struct FairQueue<F: Ord, T> {
 
 impl<F: Ord, T> Default for FairQueue<F, T> {
     fn default() -> FairQueue<F, T> {
-        let (items, starts, waiting, ends, by_end) = Default::default();
-        FairQueue { items, starts, waiting, ends, by_end, time: 0, serial: 0 }
+        FairQueue {
+            items: SortedMap::new(),
+            starts: BTreeSet::new(),
+            waiting: SortedMap::new(),
+            ends: SortedMap::new(),
+            by_end: BTreeSet::new(),
+            time: 0,
+            serial: 0,
+        }
     }
 }
 
@@ -63,10 +83,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let is_quiet = may_be_quiet && start <= self.time + QUIET_BYTES && !self.waiting.contains_key(&flow);
         let finish_time =
             if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_FACTOR) } else { end };
-        let turn = (finish_time, self.serial);
+        let turn = Turn { time: finish_time, serial: self.serial };
         *self.waiting.entry(flow).or_default() += 1;
         self.starts.insert((start, self.serial));
-        self.items.insert(turn, (flow, start..end, item));
+        self.items.insert(turn, Queued { flow, span: start..end, item });
         turn
     }
 
@@ -77,13 +97,18 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes the next item, if it satisfies a condition.
     pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        let (&turn, &(_, Range { end, .. }, _)) =
-            self.items.first_key_value().filter(|(_, (.., item))| is_wanted(item))?;
+        let (&turn, first) = self.items.first_key_value()?;
+        if !is_wanted(&first.item) {
+            return None;
+        }
+        let end = first.span.end;
         let (_, item) = self.take(turn)?;
         self.time = self.time.max(self.starts.first().map_or(end, |(start, _)| end.min(*start)));
         // Each item adds at most one flow, so forgetting two keeps up.
         for _ in 0..2 {
-            if let Some((end, flow)) = self.by_end.first().copied().filter(|(end, _)| *end <= self.time) {
+            if let Some(&(end, flow)) = self.by_end.first()
+                && end <= self.time
+            {
                 self.by_end.remove(&(end, flow));
                 self.ends.remove(&flow);
             }
@@ -105,12 +130,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     #[cfg(feature = "quic-base")]
     pub(crate) fn get_mut(&mut self, turn: Turn) -> Option<&mut T> {
-        self.items.get_mut(&turn).map(|(.., item)| item)
+        self.items.get_mut(&turn).map(|queued| &mut queued.item)
     }
 
     fn take(&mut self, turn: Turn) -> Option<(F, T)> {
-        let (flow, span, item) = self.items.remove(&turn)?;
-        self.starts.remove(&(span.start, turn.1));
+        let Queued { flow, span, item } = self.items.remove(&turn)?;
+        self.starts.remove(&(span.start, turn.serial));
         if let Some(count) = self.waiting.remove(&flow).filter(|count| *count > 1) {
             self.waiting.insert(flow, count - 1);
         }
@@ -126,7 +151,9 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Gives back bytes of an item that a flow has not got, unless it has another one that waits.
     pub(crate) fn refund(&mut self, flow: F, bytes: usize) {
-        if let Some(end) = self.ends.get_mut(&flow).filter(|_| bytes > 0 && !self.waiting.contains_key(&flow))
+        if bytes > 0
+            && let Some(end) = self.ends.get_mut(&flow)
+            && !self.waiting.contains_key(&flow)
         {
             self.by_end.remove(&(*end, flow));
             *end = end.saturating_sub(to_u64(bytes));

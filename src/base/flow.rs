@@ -32,7 +32,7 @@ use crate::base::time::Instant;
 const BYTES_MIN: usize = 256 * 1024;
 /// Maximum size of a window in bytes. It fills a link of 200 Mbit/s with a round trip of 250 ms.
 pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Number of pieces in a window. The link stays busy with the others while one is acknowledged.
+/// Number of chunks in a window. The link stays busy with the others while one is acknowledged.
 pub(crate) const PIECES: usize = 8;
 /// Longest time over which acknowledgements are counted.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl Window {
         self.current = self.current.saturating_add(bytes);
     }
 
-    /// Notes the time from a request to its reply.
+    /// Records the time from a request to its reply.
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn record_round_trip(&mut self, sample: Duration) {
         self.round_trip = Some(self.round_trip.map_or(sample, |shortest| shortest.min(sample)));

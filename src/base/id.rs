@@ -13,6 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::redact::redact;
 
+/// Maximum length of a DNS label in bytes (RFC 1035 §2.3.4).
+const DNS_LABEL_MAX: usize = 63;
+
+/// Maximum length of a DNS name in bytes.
+const DNS_NAME_MAX: usize = 255;
+
 /// ID of a node. It is never zero, and is never reused after the node was removed.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct NodeId(NonZeroU64);
@@ -207,12 +213,10 @@ impl FromStr for ClusterName {
 
     fn from_str(text: &str) -> Result<ClusterName, NameError> {
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        let bytes = text.as_bytes();
-        let edges = [bytes.first(), bytes.last()];
-        if text.is_empty() || text.len() > 63 || !bytes.iter().copied().all(allowed) {
-            return Err(NameError::Cluster(redact(text)));
-        }
-        if edges.contains(&Some(&b'-')) {
+
+        let has_valid_length = (1..=DNS_LABEL_MAX).contains(&text.len());
+        let has_outer_hyphen = text.starts_with('-') || text.ends_with('-');
+        if !has_valid_length || has_outer_hyphen || !text.bytes().all(allowed) {
             return Err(NameError::Cluster(redact(text)));
         }
         Ok(ClusterName(text.to_owned()))
@@ -265,7 +269,7 @@ impl FromStr for PeerName {
         let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         let port: u16 = port.parse().map_err(|_| invalid())?;
         let bracketed = host.starts_with('[') && host.ends_with(']');
-        let host_fits = host.len() <= 255 && !host.is_empty() && !host.contains(char::is_whitespace);
+        let host_fits = host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
         if port == 0 || !host_fits || (host.contains(':') && !bracketed) {
             return Err(invalid());
         }

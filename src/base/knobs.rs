@@ -106,7 +106,10 @@ mod lowered {
 
     /// Keeps [`Knobs`] in effect on this thread until it is dropped.
     #[must_use]
-    pub struct Scope(Knobs, PhantomData<*const ()>);
+    pub struct Scope {
+        previous: Knobs,
+        not_send: PhantomData<*const ()>,
+    }
 
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
         let found = CURRENT.with_borrow(|current| {
@@ -118,7 +121,7 @@ mod lowered {
     impl Knobs {
         /// Puts these values into effect on this thread.
         pub fn enter(self) -> Scope {
-            Scope(CURRENT.replace(self), PhantomData)
+            Scope { previous: CURRENT.replace(self), not_send: PhantomData }
         }
     }
 
@@ -134,7 +137,7 @@ mod lowered {
 
     impl Drop for Scope {
         fn drop(&mut self) {
-            CURRENT.set(self.0);
+            CURRENT.set(self.previous);
         }
     }
 

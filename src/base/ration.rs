@@ -21,7 +21,9 @@ impl Ration {
         let permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
         // Eight steps lie between two powers of two, so that commands of similar lengths stop one after the other.
         let steps = permille.min(800) / 10 + permille.saturating_sub(800) * 2 / 5;
-        (((8 + steps % 8) << (steps / 8)) / 8).min(self.left / 2)
+        let doublings = steps / 8;
+        let eighths = 8 + steps % 8;
+        ((eighths << doublings) / 8).min(self.left / 2)
     }
 
     pub(crate) fn take(&mut self, bytes: u64) {

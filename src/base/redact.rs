@@ -97,10 +97,11 @@ fn looks_like_key(word: &str) -> bool {
 
 /// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
 fn looks_random(window: &[u8]) -> bool {
-    let class = |byte: u8| {
-        byte.is_ascii_alphanumeric().then_some((byte.is_ascii_uppercase(), byte.is_ascii_lowercase()))
+    let is_change = |pair: &&[u8]| {
+        let has_same_case = pair[0].is_ascii_uppercase() == pair[1].is_ascii_uppercase()
+            && pair[0].is_ascii_lowercase() == pair[1].is_ascii_lowercase();
+        pair.iter().all(u8::is_ascii_alphanumeric) && !has_same_case
     };
-    let is_change = |pair: &&[u8]| class(pair[0]).zip(class(pair[1])).is_some_and(|(one, next)| one != next);
     let count = |is_of_case: fn(&u8) -> bool| window.iter().filter(|byte| is_of_case(byte)).count();
     window.windows(2).filter(is_change).count() >= CHANGES_MIN
         && count(u8::is_ascii_uppercase) >= EACH_CASE_MIN
@@ -124,7 +125,7 @@ fn redact_tokens(text: &str) -> String {
 const PEM_MARKERS: [&str; 2] = ["-----BEGIN", "KEY-----"];
 /// Beginning of every key that this library generates, in base64.
 const ED25519_PREFIX: &str = "MC4CAQAw";
-/// Number of characters that are judged together. The shortest key has 43 in base64.
+/// Number of characters that are checked together. The shortest key has 43 in base64.
 const BASE64_WINDOW: usize = 32;
 /// Number of slashes from which a word may be a path. A line of base64 has one on average.
 const SLASHES_MIN: usize = 3;

@@ -63,7 +63,8 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.chunk_of(key)?.1.get(key)
+        let (_, chunk) = self.chunk_of(key)?;
+        chunk.get(key)
     }
 
     /// Returns a mutable reference to the value of a key.
@@ -71,7 +72,8 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        chunk_with(&mut self.chunks, key)?.1.get_mut(key)
+        let (_, chunk) = chunk_with(&mut self.chunks, key)?;
+        chunk.get_mut(key)
     }
 
     /// Sets the value of a key, and returns the previous value.

@@ -112,9 +112,10 @@ impl Nodes {
 
     /// Returns whether something holds for most addresses, or for those of most members. Configured ones may be out of date.
     pub(crate) fn are_most(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
-        [&self.addresses, &self.members].iter().any(|addresses| {
+        let holds_for_most = |addresses: &[PeerName]| {
             addresses.iter().filter(|address| predicate(address)).count() * 2 > addresses.len()
-        })
+        };
+        holds_for_most(&self.addresses) || holds_for_most(&self.members)
     }
 
     /// Returns the preferred node, or the next one that did not fail a short time ago, or else the next one.

@@ -78,8 +78,9 @@ impl ClientFile {
             }
             for name in list_items(value_of(line, ADDRESSES).unwrap_or_default()) {
                 // The name is checked as it is written, because a key in lower case would not be redacted.
-                let address = name.parse::<PeerName>().and_then(|_| name.to_ascii_lowercase().parse());
-                let address = address.map_err(|error| unreadable(path, format!("line {number}: {error}")))?;
+                let invalid = |error| unreadable(path, format!("line {number}: {error}"));
+                name.parse::<PeerName>().map_err(invalid)?;
+                let address: PeerName = name.to_ascii_lowercase().parse().map_err(invalid)?;
                 if !addresses.contains(&address) {
                     addresses.push(address);
                 }
@@ -116,7 +117,10 @@ fn list_items(list: &str) -> impl Iterator<Item = &str> {
 /// Returns what follows the label at the beginning of a line, without a comment.
 fn value_of<'a>(line: &'a str, label: &str) -> Option<&'a str> {
     let (prefix, value) = line.trim().split_at_checked(label.len())?;
-    value.split('#').next().filter(|_| prefix.eq_ignore_ascii_case(label))
+    if !prefix.eq_ignore_ascii_case(label) {
+        return None;
+    }
+    value.split('#').next()
 }
 
 impl Client {

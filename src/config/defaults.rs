@@ -20,7 +20,8 @@ impl Settings {
         self.data_dir.get_or_insert_with(|| path.with_file_name(format!("data-{node}")));
         let certs = self.tls.is_none().then(|| path.with_file_name(CERTS));
         if let Some(certs) = &certs {
-            let [cert, key] = ["pem", "key"].map(|extension| certs.join(format!("node-{node}.{extension}")));
+            let cert = certs.join(format!("node-{node}.pem"));
+            let key = certs.join(format!("node-{node}.key"));
             self.tls = Some(TlsPaths { ca: certs.join("ca.pem"), cert, key });
         }
         let derivation = self.advertise_address.is_none().then_some(Ok(()));
@@ -30,7 +31,8 @@ impl Settings {
 
     /// Describes the certificates that are not in their default places.
     pub(super) fn missing_certificates(&self, applied_defaults: &AppliedDefaults) -> Option<String> {
-        let (certs, tls) = applied_defaults.certs.as_ref().zip(self.tls.as_ref())?;
+        let certs = applied_defaults.certs.as_ref()?;
+        let tls = self.tls.as_ref()?;
         let missing = [&tls.ca, &tls.cert, &tls.key].into_iter().filter(|file| !file.exists());
         let missing = Vec::from_iter(missing.map(|file| file.display().to_string()));
         let name = self.name.as_ref().map_or("NAME", |name| name.as_str());

@@ -35,10 +35,11 @@ impl Directive {
     /// Returns a warning if a file is readable, and lacks this line.
     pub(super) fn warning_for(&self, path: &Path) -> Option<String> {
         let text = super::decode(&fs::read(path).ok()?).ok()?;
+        if self.is_in(&text) {
+            return None;
+        }
         let Directive { label, risk, .. } = self;
-        let file = redact_path(path);
-        (!self.is_in(&text))
-            .then(|| format!("{} lacks the comment `{label}`, so {risk}: add that line", file.display()))
+        Some(format!("{} lacks the comment `{label}`, so {risk}: add that line", redact_path(path).display()))
     }
 
     /// Returns a text that has this line.

@@ -39,6 +39,9 @@ const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
+/// Exit code for an error in the configuration, from `sysexits.h`.
+const EX_CONFIG: u8 = 78;
+
 /// Most virtual nodes with which a ring holds 64 nodes. A cluster would keep a larger number, and never have a ring.
 pub(super) const VIRTUAL_NODES_MAX: u32 = 1 << 14;
 
@@ -81,9 +84,9 @@ pub struct NodeFile {
 /// The settings that the file has left out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AppliedDefaults {
-    /// The outcome of deriving the advertised address.
+    /// The outcome of deriving the advertised address. `None` if the file has an address.
     pub(super) derivation: Option<Result<(), NoOwnAddress>>,
-    /// The directory of the certificates.
+    /// The default directory of the certificates. `None` if the file has a section `tls`.
     pub(super) certs: Option<PathBuf>,
 }
 
@@ -132,7 +135,7 @@ impl NodeFileError {
 
     /// Returns the exit code for a server that ends with this error: see [`RaftNodeError::exit_code`].
     pub fn exit_code(&self) -> ExitCode {
-        if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
+        if self.needs_correction() { ExitCode::from(EX_CONFIG) } else { ExitCode::FAILURE }
     }
 }
 
@@ -197,7 +200,11 @@ impl NodeFile {
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
         // With peers, a wildcard would be an error.
-        let peers = applied_defaults.derivation.as_ref().map(|_| core::mem::take(&mut settings.peers));
+        let peers = if applied_defaults.derivation.is_some() {
+            Some(core::mem::take(&mut settings.peers))
+        } else {
+            None
+        };
         let runnable = settings.runnable().map_err(|error| file_error(&error))?;
         let mut file = NodeFile {
             path: path.to_owned(),
@@ -320,7 +327,7 @@ impl NodeFile {
         NodeSettings { options, shared: Some(template::shared(&self.settings)), ..builder.into() }
     }
 
-    /// Reads the certificates, and the request for the first token of a new cluster.
+    /// Checks and prepares the node's directory. Returns the certificates, and the request for the first token of a new cluster.
     fn prepare_start(&self) -> Result<(Credentials, Option<Request>), NodeFileError> {
         if self.has_lost_its_data() {
             return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
@@ -387,8 +394,9 @@ async fn sign_joins(client: Client, dir: PathBuf) {
     let mut reported = None;
     loop {
         let dir = dir.clone();
-        let read =
-            blocking(move || Ok(Authority::exists(&dir).then(|| Authority::read(&dir)).transpose()?)).await;
+        let read_authority =
+            move || if Authority::exists(&dir) { Ok(Some(Authority::read(&dir)?)) } else { Ok(None) };
+        let read = blocking(read_authority).await;
         let error = match &read {
             Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
                 Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
@@ -405,7 +413,9 @@ async fn sign_joins(client: Client, dir: PathBuf) {
             Ok(None) => None,
             Err(error) => Some(error.to_string()),
         };
-        if let Some(error) = error.as_ref().filter(|_| error != reported) {
+        if error != reported
+            && let Some(error) = &error
+        {
             tracing::error!("cannot sign the certificates of joining nodes: {error}");
         }
         reported = error;
@@ -421,11 +431,11 @@ async fn remember_members(node: Handle, file: NodeFile) {
     let mut stored = None;
     while let Some(reply) = node.request(Caller::Operator, Request::Members).await {
         if let Reply::Members(members) = reply {
-            let addresses =
-                Some(members.members.iter().map(|member| member.address.clone()).collect::<Vec<_>>());
-            let file = file.clone();
+            let addresses: Vec<_> = members.members.iter().map(|member| member.address.clone()).collect();
             let is_first = stored.is_none();
-            if core::mem::replace(&mut stored, addresses.clone()) != addresses {
+            if stored.as_ref() != Some(&addresses) {
+                stored = Some(addresses);
+                let file = file.clone();
                 // Both are aids that the node can do without, for example in a read-only directory.
                 let _ = spawn_blocking(move || {
                     let marker = file.path.with_file_name(MARKER);

@@ -30,8 +30,11 @@ use crate::storage::backup::check_restored;
 
 const FIRST_TOKEN_USES: u32 = 10;
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
-/// Number of attempts to lock the directory, and the pause between two. Other commands hold the lock only briefly.
-const LOCK_ATTEMPTS: (u32, Duration) = (40, Duration::from_millis(50));
+/// Number of attempts to lock the directory. Other commands hold the lock only briefly.
+const LOCK_ATTEMPTS: u32 = 40;
+
+/// Delay between two of these attempts.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The directory of a node, which holds its configuration file, certificates and data.
 ///
@@ -107,7 +110,8 @@ impl NodeFolder {
     ///
     /// [`FolderError`] if it cannot be created, or contains the files of a node that was set up manually.
     pub fn open(path: impl AsRef<Path>) -> Result<NodeFolder, FolderError> {
-        let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let path = path.as_ref();
+        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let folder =
             NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
         if !path.join(MARKER).exists() {
@@ -166,7 +170,8 @@ impl NodeFolder {
     ///
     /// [`FolderError`] if the YAML file or the certificates cannot be read.
     pub fn state(&self) -> Result<FolderState, FolderError> {
-        Ok(self.inspect()?.0)
+        let (state, _) = self.inspect()?;
+        Ok(state)
     }
 
     pub(super) fn inspect(&self) -> Result<(FolderState, DataState), FolderError> {
@@ -191,7 +196,7 @@ impl NodeFolder {
         Ok((if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) }, data))
     }
 
-    /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
+    /// Sets up the node that bootstraps a new cluster, including a CA and certificates for an operator and a client.
     ///
     /// It writes a founding record into the store, which works for any state machine. See
     /// `docs/internals/consensus.md#bootstrap`.
@@ -245,8 +250,11 @@ impl NodeFolder {
             self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
             // A CA that is mounted read-only stays unmarked.
             let _ = FOUNDED.append_to(&authority_dir.join("ca.pem"));
-            self.write("ca.pem", read_without_keys(&authority_dir.join("ca.pem")).map_err(io::Error::other)?)
-                .map(|()| token)
+            self.write(
+                "ca.pem",
+                read_without_keys(&authority_dir.join("ca.pem")).map_err(io::Error::other)?,
+            )?;
+            Ok(token)
         };
         let token = write().map_err(|error| self.io_error(error))?;
         write_founding_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
@@ -258,7 +266,9 @@ impl NodeFolder {
     fn check_new(&self, data: &Path) -> Result<(), FolderError> {
         let has_been_member = fs::read(self.path.join(MARKER)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated = self.path.join(FIRST_TOKEN).exists() && !has_been_member;
-        if (self.file().exists() && !is_repeated) || (has_store(data).unwrap_or(true) && !is_unused(data)) {
+        let is_configured = self.file().exists() && !is_repeated;
+        let has_used_store = || has_store(data).unwrap_or(true) && !is_unused(data);
+        if is_configured || has_used_store() {
             return Err(self.occupied(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
@@ -325,15 +335,16 @@ impl NodeFolder {
 
     /// Locks the directory against other commands that set it up.
     pub(super) fn lock(&self) -> Result<SystemFolder, StorageError> {
-        for _ in 1..LOCK_ATTEMPTS.0 {
+        for _ in 1..LOCK_ATTEMPTS {
             match SystemFolder::claim(&self.path) {
-                Err(StorageError::InUse { .. }) => std::thread::sleep(LOCK_ATTEMPTS.1),
+                Err(StorageError::InUse { .. }) => std::thread::sleep(LOCK_RETRY_DELAY),
                 claimed => return claimed,
             }
         }
         SystemFolder::claim(&self.path)
     }
 
+    /// Writes the configuration file, and then creates the data directory.
     pub(super) fn finish_setup(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
         self.write(FILE, ENROLLED.add_to(text))?;
         if let Ok(file) = NodeFile::read(&self.file()) {

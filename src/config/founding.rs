@@ -1,8 +1,8 @@
-//! Keeps a directory of `init`, `join` or `restore` from founding a second cluster.
+//! Keeps a directory of `init`, `join` or `restore` from bootstrapping a second cluster.
 //!
 //! | Evidence | Place | Effect |
 //! |---|---|---|
-//! | the founding record | the store | Only with it does such a node found a cluster. |
+//! | the founding record | the store | Only with it does such a node bootstrap a cluster. |
 //! | a comment | `node.yaml` | It marks the node as such a one, even if only that file and the certificates were put back. |
 //! | the node's ID | `enrolled` | The node has been a member, so a founding record is a copy of one that was used. |
 //! | a comment | `authority/ca.pem` | `init` refuses the CA. |
@@ -29,7 +29,7 @@ use crate::storage::folder::failed;
 use crate::storage::segments::{has_unused_store, is_of_store};
 
 impl NodeFile {
-    /// Returns what entitles this node to found a cluster.
+    /// Returns what entitles this node to bootstrap a cluster.
     pub(super) fn founding(&self) -> Founding {
         if self.founds || !(self.has_directive || self.is_in_node_directory()) {
             Founding::Unrestricted
@@ -40,7 +40,7 @@ impl NodeFile {
         }
     }
 
-    /// Returns the lineage of the only cluster that this node may join. A node that may found one has none.
+    /// Returns the lineage of the only cluster that this node may join. A node that may bootstrap one has none.
     pub(super) fn expected_lineage(&self) -> Option<Lineage> {
         if self.founding() == Founding::Unrestricted { None } else { self.lineage() }
     }
@@ -54,7 +54,7 @@ impl NodeFile {
         marker.trim_ascii() == self.settings.node_id.to_string().as_bytes()
     }
 
-    /// Returns whether `init` has set this node up, and it has not founded its cluster yet.
+    /// Returns whether `init` has set this node up, and it has not bootstrapped its cluster yet.
     pub(super) fn is_new_initial_member(&self) -> bool {
         self.is_in_node_directory()
             && self.path.with_file_name(FIRST_TOKEN).exists()

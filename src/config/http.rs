@@ -38,7 +38,7 @@ const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a node that does not answer counts as stuck.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after the system could not accept a connection, for example because the process has too many open files.
+/// Delay after the system could not accept a connection, for example because the process has too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 /// Content type of the metrics. Prometheus 3 fails a scrape without it.
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -102,6 +102,14 @@ enum Plan {
     Repeat(NodeId),
 }
 
+/// The outcome of a request that the cluster has accepted.
+struct Admission {
+    /// Private key of the node, in PEM.
+    key: String,
+    inspection: Option<Inspection>,
+    welcome: Welcome,
+}
+
 impl NodeFolder {
     /// Joins a cluster and sets up a node in this directory. Returns the node's ID.
     ///
@@ -163,7 +171,7 @@ impl NodeFolder {
         {
             admitted = self.request_admission(&config, None).await;
         }
-        let (key, inspection, welcome) = admitted?;
+        let Admission { key, inspection, welcome } = admitted?;
         let lineage = fetch_lineage(&welcome, &key, &config).await;
         let lock = self.lock()?;
         if fs::read(self.file()).ok() != file_before {
@@ -332,13 +340,11 @@ impl NodeFolder {
         &self,
         config: &JoinConfig,
         key: Option<String>,
-    ) -> Result<(String, Option<Inspection>, Welcome), FolderError> {
-        let create = || {
-            let key = generate_key()?;
-            let _lock = self.lock()?;
-            self.write(NEXT_KEY, &key).map(|()| key).map_err(|error| self.io_error(error))
+    ) -> Result<Admission, FolderError> {
+        let key = match key {
+            Some(key) => key,
+            None => self.create_next_key()?,
         };
-        let key = key.map_or_else(create, Ok)?;
         let started_at = Instant::now();
         let mut config = config.clone();
         let environment = || Environment::for_client().map_err(JoinError::Socket);
@@ -357,7 +363,14 @@ impl NodeFolder {
             welcome = config.enroll(&environment, &key) => welcome?,
             never = self.sign(&config) => match never {},
         };
-        Ok((key, inspection, welcome))
+        Ok(Admission { key, inspection, welcome })
+    }
+
+    fn create_next_key(&self) -> Result<String, FolderError> {
+        let key = generate_key()?;
+        let _lock = self.lock()?;
+        self.write(NEXT_KEY, &key).map_err(|error| self.io_error(error))?;
+        Ok(key)
     }
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
@@ -498,9 +511,10 @@ impl NodeFolder {
         Ok(Some(self.path().join(name)))
     }
 
-    fn tls(&self) -> TlsPaths {
-        let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| self.path().join(name));
-        TlsPaths { ca, cert, key }
+    /// Returns the paths at which `init`, `join` and `restore` put the certificates of the node.
+    pub(super) fn tls(&self) -> TlsPaths {
+        let dir = self.path();
+        TlsPaths { ca: dir.join("ca.pem"), cert: dir.join("node.pem"), key: dir.join("node.key") }
     }
 }
 
@@ -521,8 +535,10 @@ fn set_aside(data: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
 }
 
 pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
-    fs::remove_file(path)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 fn is_member(members: &Members, node: NodeId) -> bool {
@@ -555,7 +571,10 @@ async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineag
         let client = client.clone();
         let address = address.clone();
         requests.spawn(async move {
-            timeout(REQUEST_TIMEOUT, client.health(&address)).await.ok()?.ok()??.lineage
+            match timeout(REQUEST_TIMEOUT, client.health(&address)).await {
+                Ok(Ok(Some(health))) => health.lineage,
+                Ok(Ok(None) | Err(_)) | Err(_) => None,
+            }
         });
     }
     while let Some(answer) = requests.join_next().await {

@@ -82,6 +82,7 @@ pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<Co
     let connections_max = limits.connections_max;
     let clients = limits.client_connections_max;
     match &given.client_connections_max {
+        // By default, a quarter of the connections is reserved for nodes.
         None => limits.client_connections_max = clients.min(connections_max / 4 * 3).max(1),
         Some(configured) if clients >= connections_max => {
             let problem = format!(
@@ -104,7 +105,8 @@ pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<Co
 /// Returns `limits` with the limits on requests from the file.
 pub(super) fn of_requests(given: &Section, limits: Limits) -> Result<Limits, ConfigError> {
     let limits = read_requests(given, limits)?;
-    if let (Some(configured), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX)
+    if let Some(configured) = &given.command_bytes_max
+        && limits.command_bytes_max > COMMAND_BYTES_MAX
     {
         let problem = format!("a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes");
         return Err(invalid_value("cluster.limits.command_bytes_max", configured, &problem));

@@ -56,9 +56,9 @@ impl NodeFile {
         let bind = self.settings.bind_address;
         let advertised = self.runnable.advertise_address.clone();
         let ip = if bind.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind.ip() };
-        let listening = SocketAddr::new(ip, bind.port()).to_string().parse().ok();
-        if let Some(listening) =
-            listening.filter(|listening| *listening != advertised && self.runnable.data_dir.exists())
+        if let Ok(listening) = SocketAddr::new(ip, bind.port()).to_string().parse::<PeerName>()
+            && listening != advertised
+            && self.runnable.data_dir.exists()
         {
             client.reach_locally(LocalAddress { node: self.settings.node_id, advertised, listening });
         }
@@ -70,7 +70,8 @@ impl NodeFile {
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        store(&self.cache_paths(MEMBERS)[0], &lines_of(members))
+        let [next_to_file, _] = self.cache_paths(MEMBERS);
+        store(&next_to_file, &lines_of(members))
     }
 
     /// Does the same for the node itself, which can also use its data directory.
@@ -100,14 +101,21 @@ impl NodeFile {
             let _ = fs::remove_file(path);
         }
         self.forget_lineage();
-        let _ = lineage.map(|lineage| self.remember_lineage(lineage));
+        if let Some(lineage) = lineage {
+            let _ = self.remember_lineage(lineage);
+        }
     }
 
     fn store_own(&self, name: &str, text: &str) -> io::Result<()> {
         let [next_to_file, in_data] = self.cache_paths(name);
-        store(&next_to_file, text).map(|()| _ = fs::remove_file(&in_data)).or_else(|_| store(&in_data, text))
+        if store(&next_to_file, text).is_err() {
+            return store(&in_data, text);
+        }
+        let _ = fs::remove_file(&in_data);
+        Ok(())
     }
 
+    /// Returns the two places of a cache: next to the configuration file, and in the data directory.
     fn cache_paths(&self, name: &str) -> [PathBuf; 2] {
         [self.path.with_extension(name), self.runnable.data_dir.join(name)]
     }

@@ -53,7 +53,7 @@ use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, is_binary, redact};
 use crate::node::{Limits, StartOptions};
 use crate::quic::ConnectionLimits;
-use crate::raft::Timing;
+use crate::raft::{Timing, TimingError};
 use crate::swim;
 
 pub use self::client_file::ClientFile;
@@ -338,7 +338,9 @@ impl Settings {
             missing("cluster.advertise_address", problem)
         })?;
         // A node without peers reaches itself even at a wildcard address.
-        if let (Err(problem), false) = (check_address(&advertise_address), self.peers.is_empty()) {
+        if !self.peers.is_empty()
+            && let Err(problem) = check_address(&advertise_address)
+        {
             return Err(ConfigError { key: "cluster.advertise_address".to_owned(), line: None, problem });
         }
         let data_dir = self.data_dir.clone();
@@ -467,18 +469,22 @@ fn explain(error: &str, source: Option<&str>) -> String {
 
 /// Returns the two keys that have no default, or an error that names all that are missing.
 fn required(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
-    cluster.node_id.as_ref().zip(cluster.bind_address.as_ref()).ok_or_else(|| {
-        let keys = [
-            (cluster.node_id.is_none(), "`node_id: 1`"),
-            (cluster.bind_address.is_none(), "`bind_address: \"0.0.0.0:9093\"`"),
-        ];
-        let missing =
-            Vec::from_iter(keys.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, key)| key));
-        ConfigError {
-            key: "cluster".to_owned(),
-            line: None,
-            problem: format!("missing field: add {}", missing.join(" and ")),
-        }
+    if let Some(node_id) = &cluster.node_id
+        && let Some(bind_address) = &cluster.bind_address
+    {
+        return Ok((node_id, bind_address));
+    }
+    let mut missing = Vec::new();
+    if cluster.node_id.is_none() {
+        missing.push("`node_id: 1`");
+    }
+    if cluster.bind_address.is_none() {
+        missing.push("`bind_address: \"0.0.0.0:9093\"`");
+    }
+    Err(ConfigError {
+        key: "cluster".to_owned(),
+        line: None,
+        problem: format!("missing field: add {}", missing.join(" and ")),
     })
 }
 
@@ -492,20 +498,20 @@ fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
     let heartbeat_interval = millis(&raft.heartbeat_interval_ms, default.heartbeat_interval);
     let timing = Timing { election_timeout: shortest..longest, heartbeat_interval };
     timing.validate().map_err(|error| {
-        let given = [
-            ("cluster.raft.election_timeout_min_ms", &raft.election_timeout_min_ms),
-            ("cluster.raft.election_timeout_max_ms", &raft.election_timeout_max_ms),
-            ("cluster.raft.heartbeat_interval_ms", &raft.heartbeat_interval_ms),
-        ];
-        let culprit = match error {
-            crate::raft::TimingError::HeartbeatTooShort(_) => 2,
-            crate::raft::TimingError::TooLong(_) => 1,
-            crate::raft::TimingError::EmptyRange(_) | crate::raft::TimingError::TooFewHeartbeats { .. } => 0,
+        let min = raft.election_timeout_min_ms.as_ref();
+        let max = raft.election_timeout_max_ms.as_ref();
+        let heartbeat = raft.heartbeat_interval_ms.as_ref();
+        let (key, given) = match error {
+            TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", heartbeat),
+            TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", max),
+            TimingError::EmptyRange(_) | TimingError::TooFewHeartbeats { .. } => {
+                ("cluster.raft.election_timeout_min_ms", min)
+            }
         };
         // The wrong key may be missing from the file and have its default. The error then has the line of a related key.
-        let line = given[culprit].1.as_ref().or(given.iter().find_map(|(_, value)| value.as_ref()));
-        let line = line.and_then(|value| line_of(value.referenced));
-        ConfigError { key: given[culprit].0.to_owned(), line, problem: error.to_string() }
+        let first_given = [given, min, max, heartbeat].into_iter().flatten().next();
+        let line = first_given.and_then(|value| line_of(value.referenced));
+        ConfigError { key: key.to_owned(), line, problem: error.to_string() }
     })?;
     Ok(timing)
 }
@@ -551,7 +557,8 @@ fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet
     let mut peers: BTreeSet<PeerName> =
         given.map(|(number, peer)| parse_name(&key(number), peer)).collect::<Result<_, _>>()?;
     if peers.is_empty() {
-        let hosts = cluster.raft.peers.iter().filter_map(|peer| Some(peer.value.rsplit_once(':')?.0));
+        let hosts =
+            cluster.raft.peers.iter().filter_map(|peer| peer.value.rsplit_once(':').map(|(host, _)| host));
         peers.extend(hosts.filter_map(|host| format!("{host}:{port}").parse().ok()));
     }
     Ok(peers)
@@ -637,7 +644,9 @@ fn invalid_value<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError
 }
 
 fn line_of(location: Location) -> Option<u64> {
-    Some(location.line()).filter(|line| *line > 0)
+    // The parser reports an unknown location as line 0.
+    let line = location.line();
+    (line > 0).then_some(line)
 }
 
 #[cfg(test)]

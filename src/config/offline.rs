@@ -186,7 +186,8 @@ impl NodeFile {
         let expected = self.owner();
         let is_ready =
             expected.as_ref().is_ok_and(|expected| backup.check_owner(expected).is_ok()) && !has(FIRST_TOKEN);
-        if !is_ready && self.path.ends_with(FILE) && has(MARKER) && has(AUTHORITY) {
+        let is_set_up_by_init = || self.path.ends_with(FILE) && has(MARKER) && has(AUTHORITY);
+        if !is_ready && is_set_up_by_init() {
             return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
         }
         backup.check_owner(&expected?)?;
@@ -200,7 +201,8 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node could not continue alone.
     pub fn verify_database(&self, mut machine: impl StateMachine) -> Result<u64, OfflineError> {
-        Ok(verify_database(&self.open_read_only(&machine)?.0.recover()?, &mut machine)?)
+        let (mut storage, _) = self.open_read_only(&machine)?;
+        Ok(verify_database(&storage.recover()?, &mut machine)?)
     }
 
     fn owner(&self) -> Result<Owner, NodeFileError> {

@@ -64,7 +64,8 @@ pub(super) fn read(
     let replication_factor = number("replication_factor", given.replication_factor.as_ref())?;
     let replication_factor = replication_factor.unwrap_or(REPLICATION_FACTOR);
     let min_in_sync = number("min_in_sync", given.min_in_sync.as_ref())?;
-    if let (Some(min), Some(configured)) = (min_in_sync, &given.min_in_sync)
+    if let Some(min) = min_in_sync
+        && let Some(configured) = &given.min_in_sync
         && min > replication_factor
     {
         let problem = format!(

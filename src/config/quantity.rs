@@ -36,7 +36,10 @@ pub enum QuantityError {
 ///
 /// Fails if the text is no size, or if the size overflows.
 pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
-    let Some((term, "")) = Term::split(text.trim()) else { return Err(QuantityError::Size) };
+    let (term, rest) = Term::split(text.trim()).ok_or(QuantityError::Size)?;
+    if !rest.is_empty() {
+        return Err(QuantityError::Size);
+    }
     let unit = term.unit.to_ascii_lowercase();
     let mut prefixes = ["k", "m", "g", "t", "p"].into_iter().zip(1..);
     let factor = match prefixes.find_map(|(prefix, power)| Some((unit.strip_prefix(prefix)?, power))) {
@@ -45,7 +48,7 @@ pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
         None if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") && term.fraction.is_empty() => 1,
         Some(_) | None => return Err(QuantityError::Size),
     };
-    term.times(factor).map(|(bytes, _)| bytes)
+    Ok(term.times(factor)?.value)
 }
 
 /// Parses a duration. A number without a unit means seconds, and a year has 365 days.
@@ -76,8 +79,11 @@ fn parse_millis(text: &str, default: u64) -> Result<u64, QuantityError> {
             "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY,
             _ => return Err(QuantityError::Duration),
         };
-        let (millis, true) = term.times(factor)? else { return Err(QuantityError::Fraction("milliseconds")) };
-        sum = Some(sum.unwrap_or_default().checked_add(millis).ok_or(QuantityError::Overflow)?);
+        let millis = term.times(factor)?;
+        if !millis.is_exact {
+            return Err(QuantityError::Fraction("milliseconds"));
+        }
+        sum = Some(sum.unwrap_or_default().checked_add(millis.value).ok_or(QuantityError::Overflow)?);
         rest = after;
     }
     sum.ok_or(QuantityError::Duration)
@@ -88,6 +94,13 @@ struct Term<'a> {
     whole: &'a str,
     fraction: &'a str,
     unit: &'a str,
+}
+
+/// The product of a [`Term`] and the factor of its unit.
+struct Product {
+    /// Rounded down.
+    value: u64,
+    is_exact: bool,
 }
 
 impl<'a> Term<'a> {
@@ -102,18 +115,19 @@ impl<'a> Term<'a> {
         let (fraction, rest) =
             take(rest.strip_prefix('.').unwrap_or(rest), |character| character.is_ascii_digit());
         let (unit, rest) = take(rest.trim_start(), char::is_alphabetic);
-        whole
-            .starts_with(|character: char| character.is_ascii_digit())
-            .then_some((Term { whole, fraction, unit }, rest.trim_start()))
+        if !whole.starts_with(|character: char| character.is_ascii_digit()) {
+            return None;
+        }
+        Some((Term { whole, fraction, unit }, rest.trim_start()))
     }
 
-    /// Multiplies the number, and rounds down. Also returns whether the product is exact.
-    fn times(&self, factor: u64) -> Result<(u64, bool), QuantityError> {
+    /// Multiplies the number.
+    fn times(&self, factor: u64) -> Result<Product, QuantityError> {
         let multiply = || {
             let digits: u128 = (self.whole.replace('_', "") + self.fraction).parse().ok()?;
             let scale = 10_u128.checked_pow(self.fraction.len().try_into().ok()?)?;
             let product = digits.checked_mul(factor.into())?;
-            Some(((product / scale).try_into().ok()?, product % scale == 0))
+            Some(Product { value: (product / scale).try_into().ok()?, is_exact: product % scale == 0 })
         };
         multiply().ok_or(QuantityError::Overflow)
     }

@@ -47,5 +47,6 @@ pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<Recor
         Some(configured) => to_usize(configured.value),
     };
     let settings = RecorderSettings { bytes, payloads: given.payloads.unwrap_or_default() };
-    Ok(given.enabled.unwrap_or(true).then_some(settings))
+    let is_enabled = given.enabled.unwrap_or(true);
+    Ok(is_enabled.then_some(settings))
 }

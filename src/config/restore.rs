@@ -29,7 +29,7 @@ use super::joining::remove_if_present;
 use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
 use super::offline::{OfflineError, check_none_answers};
 use super::template::{self, NodeOptions};
-use super::{Settings, TlsPaths, decode};
+use super::{Settings, decode};
 use crate::application::access::{Policy, Principal, Revocation};
 use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
@@ -69,12 +69,15 @@ struct Sources {
 impl Sources {
     /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
     fn name_for(&self, caller: Caller) -> Principal {
-        let others = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
+        let default = Principal::from(caller);
         let is_usable = |name: &Principal| {
             !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*name))
         };
-        let mut names = [caller.into()].into_iter().chain(others);
-        names.find(|name| caller != Caller::Operator || is_usable(name)).unwrap_or(caller.into())
+        if caller != Caller::Operator || is_usable(&default) {
+            return default;
+        }
+        let mut names = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
+        names.find(is_usable).unwrap_or(default)
     }
 }
 
@@ -98,7 +101,7 @@ impl NodeFolder {
         options: &RestoreOptions,
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
-        let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
+        let earlier = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
         if earlier.is_some() || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY))
         {
             // Otherwise the restore fails for lack of a CA, and `init` is the next step.
@@ -133,15 +136,7 @@ impl NodeFolder {
         self.write_credentials(&owner, &Sources { authority, trust, policy }, &text)?;
         // A CA that is mounted read-only stays unmarked.
         let _ = FOUNDED.append_to(&self.path().join(AUTHORITY).join("ca.pem"));
-        let prepare = || {
-            remove_if_present(&self.path().join(FIRST_TOKEN))?;
-            if earlier.is_none() {
-                return self.write(STAGED_FILE, &text);
-            }
-            remove_if_present(&self.path().join(STAGED_FILE))?;
-            self.write(FILE, &text)
-        };
-        prepare().map_err(|error| self.io_error(error))?;
+        self.write_config(&text, earlier.is_some()).map_err(|error| self.io_error(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let contents = backup.restore_to(&data, |data| SegmentStorage::open(data, &owner, salt))?;
         if let Err(error) = self.mark_data() {
@@ -157,6 +152,16 @@ impl NodeFolder {
         }
         NodeFile::read(&self.file())?.reset_caches(lineage);
         Ok(contents)
+    }
+
+    /// Replaces the configuration file, or stages it if the directory has none.
+    fn write_config(&self, text: &str, has_file: bool) -> io::Result<()> {
+        remove_if_present(&self.path().join(FIRST_TOKEN))?;
+        if !has_file {
+            return self.write(STAGED_FILE, text);
+        }
+        remove_if_present(&self.path().join(STAGED_FILE))?;
+        self.write(FILE, text)
     }
 
     /// Marks the default data directory as `init` and `join` do.
@@ -194,11 +199,10 @@ impl NodeFolder {
         options: &RestoreOptions,
     ) -> Result<PeerName, FolderError> {
         let configured = earlier.map(|file| file.runnable.advertise_address.clone());
-        let address = options
-            .address
-            .clone()
-            .or(configured)
-            .or_else(|| backup.address().filter(|_| !backup.is_independent()));
+        let mut address = options.address.clone().or(configured);
+        if address.is_none() && !backup.is_independent() {
+            address = backup.address();
+        }
         let address =
             address.ok_or_else(|| self.occupied("needs an address for the node (`--address`)".to_owned()))?;
         template::check_address(&address).map_err(FolderError::Invalid)?;
@@ -216,16 +220,10 @@ impl NodeFolder {
         let node = owner.node;
         let mut changes = template::placement(self.rack.as_deref(), false);
         let text = if let Some(NodeFile { settings, .. }) = earlier {
-            let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| self.path().join(name));
-            changes.extend(template::identity(
-                settings,
-                &TlsPaths { ca, cert, key },
-                node,
-                address,
-                &[],
-                &options.node,
-            ));
-            changes.extend((!settings.votes).then(|| template::setting(Some("raft"), "learner", &false)));
+            changes.extend(template::identity(settings, &self.tls(), node, address, &[], &options.node));
+            if !settings.votes {
+                changes.push(template::setting(Some("raft"), "learner", &false));
+            }
             decode(&fs::read(self.file()).map_err(|error| self.io_error(error))?).unwrap_or_default()
         } else {
             let shared =
@@ -287,16 +285,21 @@ impl NodeFolder {
             [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
             let identity = Identity { caller, cluster: owner.cluster.clone() };
-            let names = [".pem", ".key"].map(|end| name.to_owned() + end);
-            let [certificate, key] = names.clone().map(|name| self.path().join(name));
-            let files = CredentialFiles { authority: self.path().join("ca.pem"), certificate, key };
+            let certificate_name = format!("{name}.pem");
+            let key_name = format!("{name}.key");
+            let files = CredentialFiles {
+                authority: self.path().join("ca.pem"),
+                certificate: self.path().join(&certificate_name),
+                key: self.path().join(&key_name),
+            };
             let is_accepted = |found: Credentials| {
                 *found.identity() == identity
                     && found.verify().is_ok()
                     && sources.policy.check_revocations(&found.sender()).is_ok()
             };
             if !files.read().is_ok_and(is_accepted) {
-                names.iter().try_for_each(|name| keep(name)).map_err(io_error)?;
+                keep(&certificate_name).map_err(io_error)?;
+                keep(&key_name).map_err(io_error)?;
                 authority
                     .issue_lasting(sources.name_for(caller), owner.cluster.clone())?
                     .write(&files.certificate, &files.key)?;

@@ -11,12 +11,18 @@ use crate::quic::{Setting, SharedSettings};
 /// Offset from a node's port to its gossip port. Nodes on one host usually have adjacent ports.
 const GOSSIP_PORT_OFFSET: u16 = 1000;
 
-/// The sections that a joining node inherits, each with the keys that depend on the host.
-const INHERITED: [(&str, &[&str]); 4] = [
-    ("raft", &["peers", "learner"]),
-    ("gossip", &["bind_port", "known_peers"]),
-    ("partitioning", &["weight"]),
-    ("limits", &[]),
+/// A section that a joining node inherits.
+struct InheritedSection {
+    name: &'static str,
+    /// The keys that depend on the host, and so are not inherited.
+    local_keys: &'static [&'static str],
+}
+
+const INHERITED: [InheritedSection; 4] = [
+    InheritedSection { name: "raft", local_keys: &["peers", "learner"] },
+    InheritedSection { name: "gossip", local_keys: &["bind_port", "known_peers"] },
+    InheritedSection { name: "partitioning", local_keys: &["weight"] },
+    InheritedSection { name: "limits", local_keys: &[] },
 ];
 /// Keys of `limits` that must be equal on all nodes.
 const CLUSTER_WIDE_LIMITS: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
@@ -54,37 +60,48 @@ pub(super) fn shared(settings: &Settings) -> SharedSettings {
             .collect()
     });
     let own = inherited(settings);
-    let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|it| is_budget(it)));
+    let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|setting| is_budget(setting)));
     let defaults = change(DEFAULTS, &budget).unwrap_or_default();
     // The file of a joining node may have other values for these.
-    let equal = own.iter().filter(|it| CLUSTER_WIDE_LIMITS.contains(&it.key.as_str())).cloned().collect();
+    let equal =
+        own.iter().filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str())).cloned().collect();
     let changed = [budget, missing(&defaults, own.iter()), equal].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
 }
 
 /// Returns the settings that the members of all releases pass on.
 pub(super) fn basic(shared: &SharedSettings) -> Vec<Setting> {
-    let sections = [("raft", Some(&shared.raft)), ("partitioning", shared.partitioning.as_ref())];
-    let keys =
-        sections.into_iter().flat_map(|(name, keys)| keys.into_iter().flatten().map(move |it| (name, it)));
-    keys.map(|(section, (key, value))| setting(Some(section), key, value)).collect()
+    let raft = shared.raft.iter().map(|(key, value)| setting(Some("raft"), key, value));
+    let partitioning =
+        shared.partitioning.iter().flatten().map(|(key, value)| setting(Some("partitioning"), key, value));
+    raft.chain(partitioning).collect()
 }
 
+/// Returns all settings that a joining node would inherit from a node with these.
 fn inherited(settings: &Settings) -> Vec<Setting> {
     let text = settings.effective();
     let mut section = "";
-    let inherited = text.lines().filter_map(|line| {
-        let Some((key, value)) = line.strip_prefix("    ").and_then(|line| line.split_once(": ")) else {
+    let mut inherited = Vec::new();
+    for line in text.lines() {
+        // The keys of a section are indented by two levels.
+        if let Some(inner) = line.strip_prefix("    ")
+            && let Some((key, value)) = inner.split_once(": ")
+        {
+            if is_inherited_key(section, key) {
+                inherited.push(setting(Some(section), key, value));
+            }
+        } else {
             section = line.trim().trim_end_matches(':');
-            return section
-                .strip_prefix(BUDGET_KEY)?
-                .strip_prefix(": ")
-                .map(|bytes| setting(None, BUDGET_KEY, bytes));
-        };
-        INHERITED.iter().find(|(name, own)| *name == section && !own.contains(&key))?;
-        Some(setting(Some(section), key, value))
-    });
-    inherited.collect()
+            if let Some((BUDGET_KEY, bytes)) = section.split_once(": ") {
+                inherited.push(setting(None, BUDGET_KEY, bytes));
+            }
+        }
+    }
+    inherited
+}
+
+fn is_inherited_key(section: &str, key: &str) -> bool {
+    INHERITED.iter().any(|inherited| inherited.name == section && !inherited.local_keys.contains(&key))
 }
 
 fn is_budget(setting: &Setting) -> bool {
@@ -94,7 +111,7 @@ fn is_budget(setting: &Setting) -> bool {
 /// Returns the settings that differ from those of a file.
 fn missing<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
     let present = Settings::parse(text, Path::new("")).map(|own| inherited(&own)).unwrap_or_default();
-    settings.filter(|it| !present.contains(it)).cloned().collect()
+    settings.filter(|setting| !present.contains(setting)).cloned().collect()
 }
 
 pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
@@ -165,8 +182,14 @@ pub(super) fn write(
 
 /// Returns the settings for a node's rack and role.
 pub(super) fn placement(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
-    let rack = rack.map(|rack| setting(None, "rack", &serde_json::Value::from(rack)));
-    rack.into_iter().chain(is_learner.then(|| setting(Some("raft"), "learner", &true))).collect()
+    let mut settings = Vec::new();
+    if let Some(rack) = rack {
+        settings.push(setting(None, "rack", &serde_json::Value::from(rack)));
+    }
+    if is_learner {
+        settings.push(setting(Some("raft"), "learner", &true));
+    }
+    settings
 }
 
 /// Returns the settings that turn the file of a former node into that of its successor.
@@ -183,18 +206,24 @@ pub(super) fn identity(
     if earlier.advertise_address.as_ref() != Some(address) {
         changes
             .extend([quoted("advertise_address", address), quoted("bind_address", &bind_address(address))]);
-        let has_other_port = earlier.gossip.is_some() && earlier.bind_address.port() != address.port();
-        changes.extend(has_other_port.then(|| setting(Some("gossip"), "bind_port", &gossip_port(address))));
+        if earlier.gossip.is_some() && earlier.bind_address.port() != address.port() {
+            changes.push(setting(Some("gossip"), "bind_port", &gossip_port(address)));
+        }
     }
-    changes.extend((earlier.tls.as_ref() != Some(tls)).then(|| setting(None, "tls", TLS)));
+    if earlier.tls.as_ref() != Some(tls) {
+        changes.push(setting(None, "tls", TLS));
+    }
     changes.extend(options.metrics_address.map(|address| quoted("metrics_address", &address)));
     changes
 }
 
 /// Applies settings to the text of a file. Returns `None` if that does not give a valid file.
 pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
-    let set = |text: String, it: &Setting| edit::set(&text, it.section.as_deref(), &it.key, &it.value);
-    changes.iter().try_fold(text.to_owned(), set).filter(|text| Settings::parse(text, Path::new("")).is_ok())
+    let mut text = text.to_owned();
+    for Setting { section, key, value } in changes {
+        text = edit::set(&text, section.as_deref(), key, value)?;
+    }
+    Settings::parse(&text, Path::new("")).is_ok().then_some(text)
 }
 
 /// Returns an equivalent file in which every key has a line of its own.
@@ -212,32 +241,36 @@ fn is_written(text: &str, setting: &Setting) -> bool {
 /// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
 /// does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
-    let budget = settings.iter().filter(|it| is_budget(it) && it.value.parse::<u64>().is_ok());
+    let budget = settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
     let text = &change(text, &missing(text, budget)).unwrap_or_else(|| text.to_owned());
-    let is_inherited = |it: &&Setting| {
+    let is_inherited = |setting: &&Setting| {
+        let Setting { section, key, value } = setting;
         let is_plain =
-            format!("{}{}", it.key, it.value).chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
-        let mut sections = INHERITED.iter().filter(|(name, _)| it.section.as_deref() == Some(name));
-        is_plain && sections.any(|(_, own)| !own.contains(&it.key.as_str()))
+            key.chars().chain(value.chars()).all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+        is_plain && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
     };
     let missing = missing(text, settings.iter().filter(is_inherited));
-    for Setting { section, key, value } in missing.iter().filter(|it| is_written(text, it)) {
+    for Setting { section, key, value } in missing.iter().filter(|setting| is_written(text, setting)) {
         tracing::warn!(
             "`{}.{key}` becomes {value}, as in the cluster",
             section.as_deref().unwrap_or_default()
         );
     }
     // Some keys are valid only together.
-    change(text, &missing).unwrap_or_else(|| {
-        missing.iter().fold(text.to_owned(), |text, it| {
-            change(&text, core::slice::from_ref(it)).unwrap_or_else(|| {
-                let section = it.section.as_deref().unwrap_or_default();
-                let Setting { key, value, .. } = it;
-                tracing::warn!(
-                    "the cluster has `{section}.{key}: {value}`, which could not be set in this node's file"
-                );
-                text
-            })
-        })
-    })
+    if let Some(changed) = change(text, &missing) {
+        return changed;
+    }
+    let mut text = text.clone();
+    for setting in &missing {
+        if let Some(changed) = change(&text, core::slice::from_ref(setting)) {
+            text = changed;
+        } else {
+            let section = setting.section.as_deref().unwrap_or_default();
+            let Setting { key, value, .. } = setting;
+            tracing::warn!(
+                "the cluster has `{section}.{key}: {value}`, which could not be set in this node's file"
+            );
+        }
+    }
+    text
 }

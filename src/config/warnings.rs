@@ -1,5 +1,7 @@
 //! Finds the keys of a file that are valid, but probably do not have the intended effect.
 
+use core::time::Duration;
+
 use super::file::VIRTUAL_NODES_MAX;
 use super::{Cluster, NodeFile, Settings, prepare::config_of};
 use crate::base::primitives::to_u64;
@@ -14,26 +16,26 @@ pub(super) fn of_keys(cluster: &Cluster) -> Vec<String> {
         .retained_bytes
         .as_ref()
         .is_some_and(|bytes| bytes.value > Limits::default().retained_bytes);
-    let entries = format!(
-        "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
-        Limits::default().retained_entries
-    );
-    let warnings = [
-        (
-            cluster.rack.is_some() && !has_zones,
-            "rack has no effect without the section gossip or partitioning",
-        ),
-        (retains_more && cluster.memory_bytes.is_none(), &entries),
-        (
-            cluster.limits.admits_only_more_nodes(),
-            "limits.connections_max admits no further clients; also raise limits.client_connections_max",
-        ),
-        (
-            cluster.recorder.has_ignored_keys(),
-            "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`",
-        ),
-    ];
-    warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+    let mut warnings = Vec::new();
+    if cluster.rack.is_some() && !has_zones {
+        warnings.push("rack has no effect without the section gossip or partitioning".to_owned());
+    }
+    if retains_more && cluster.memory_bytes.is_none() {
+        warnings.push(format!(
+            "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
+            Limits::default().retained_entries
+        ));
+    }
+    if cluster.limits.admits_only_more_nodes() {
+        let warning =
+            "limits.connections_max admits no further clients; also raise limits.client_connections_max";
+        warnings.push(warning.to_owned());
+    }
+    if cluster.recorder.has_ignored_keys() {
+        let warning = "recorder.memory_bytes and recorder.payloads have no effect with `enabled: false`";
+        warnings.push(warning.to_owned());
+    }
+    warnings
 }
 
 impl NodeFile {
@@ -98,9 +100,14 @@ fn tiny_times(settings: &Settings) -> Vec<String> {
             settings.partitioning.as_ref().map(|section| section.node.replicas.replica.lag_max),
         ),
     ];
-    let tiny = times
-        .into_iter()
-        .filter_map(|(key, time)| Some((key, time?.as_millis())).filter(|(_, millis)| *millis < 100));
-    tiny.map(|(key, millis)| format!("{key} is only {millis} ms; write `{millis}s` if you mean that"))
-        .collect()
+    let mut warnings = Vec::new();
+    for (key, time) in times {
+        if let Some(time) = time
+            && time < Duration::from_millis(100)
+        {
+            let millis = time.as_millis();
+            warnings.push(format!("{key} is only {millis} ms; write `{millis}s` if you mean that"));
+        }
+    }
+    warnings
 }

@@ -30,6 +30,9 @@ use crate::partition::records;
 /// Otherwise consumers that read everything would keep the node's task busy with hashing.
 const HASHED_RECORDS_MAX: usize = 4096;
 
+/// Length of the checksum at the start of packed records.
+const CHECKSUM_BYTES: usize = 8;
+
 /// The key for hashing payloads.
 ///
 /// A recording with hashed payloads contains neither the key nor anything from which it can be derived.
@@ -43,7 +46,8 @@ impl Key {
     }
 
     fn hash(self, bytes: &[u8]) -> [u8; 8] {
-        let mut hasher = SipHasher13::new_with_keys(self.0[0], self.0[1]);
+        let Key([key0, key1]) = self;
+        let mut hasher = SipHasher13::new_with_keys(key0, key1);
         hasher.write(bytes);
         hasher.finish().to_le_bytes()
     }
@@ -76,10 +80,10 @@ impl Hashes {
     /// replacement has a correct checksum and a wrong length, too.
     fn damaged(&self, bytes: &[u8]) -> Bytes {
         if records::is_sound(bytes) {
-            let rest = vec![u8::MAX - 1; bytes.len() - 8];
+            let rest = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
             return [&records::checksum(&rest).to_le_bytes()[..], &rest].concat().into();
         }
-        let rest = self.fill(bytes.get(8..).unwrap_or_default());
+        let rest = self.fill(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
         let mut damaged = BytesMut::with_capacity(bytes.len());
         damaged.put_u64_le(!records::checksum(&rest));
         damaged.put_slice(&rest);
@@ -132,6 +136,7 @@ pub(super) enum Digests {
 }
 
 impl Digests {
+    /// Returns the hash of a payload, and how many of its bytes count: no more than the payload has.
     fn hash(&self, bytes: &[u8]) -> ([u8; 8], usize) {
         let mut digest = [0; 8];
         let count = bytes.len().min(8);

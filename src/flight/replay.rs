@@ -103,12 +103,11 @@ impl<S: StateMachine> Player<S> {
         if let Step::Said(_) = step {
             return Ok(None);
         }
-        if (self.is_draining || *step == Step::Settled)
-            && let Some(found) = self.node.poll()
-        {
-            return Err(differs(Some(found)));
-        }
-        if core::mem::take(&mut self.is_draining) || *step == Step::Settled {
+        if self.is_draining || *step == Step::Settled {
+            if let Some(found) = self.node.poll() {
+                return Err(differs(Some(found)));
+            }
+            self.is_draining = false;
             self.node.discard_jobs();
         }
         match step {

@@ -61,7 +61,7 @@ impl TestClusterBuilder {
     /// Changes the configuration of each node, whenever it starts. Several functions run in the order of their calls.
     ///
     /// The initial configuration has the defaults of production, with three differences: Raft has twice the timeouts, for busy hosts,
-    /// the founders do not wait for an earlier cluster, and all nodes host partitions, with short timeouts for fencing.
+    /// the initial members do not wait for an earlier cluster, and all nodes host partitions, with short timeouts for fencing.
     pub fn configure(
         mut self,
         configure: impl Fn(&mut Config) + Send + Sync + 'static,

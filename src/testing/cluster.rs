@@ -84,7 +84,7 @@ pub struct TestCluster {
     processes: SortedMap<u64, Process>,
     isolated: BTreeSet<u64>,
     /// A start in progress. It continues if the call that has begun it is cancelled.
-    starting: Option<(u64, JoinHandle<Result<Process, TestClusterError>>)>,
+    starting: Option<PendingStart>,
     external_clients: Mutex<Vec<WeakClient>>,
     /// Whether a divergence has yet to fail the test.
     pub(super) checks_replicas: bool,
@@ -322,14 +322,14 @@ impl TestCluster {
         cable.set_cut(self.isolated.contains(&id));
         let new_machine = Arc::clone(&self.new_machine);
         let start = move || Process::start(&settings, id, builder, new_machine(id), cable);
-        self.starting = Some((id, spawn_blocking(start)));
+        self.starting = Some(PendingStart { id, task: spawn_blocking(start) });
         self.finish_start().await
     }
 
     async fn finish_start(&mut self) -> Result<(), TestClusterError> {
-        let Some((id, start)) = &mut self.starting else { return Ok(()) };
-        let id = *id;
-        let started = start.await;
+        let Some(starting) = &mut self.starting else { return Ok(()) };
+        let id = starting.id;
+        let started = (&mut starting.task).await;
         self.starting = None;
         let process = match started {
             Ok(started) => started?,
@@ -365,12 +365,8 @@ impl TestCluster {
     async fn wait_for_comparison(&self) {
         let deadline = Instant::now() + COMPARISON_TIMEOUT;
         let is_due = || self.connected().any(|(id, _)| self.settings.replicas.is_due(id));
-        while self.checks_replicas
-            && self.connected().count() > 1
-            && self.has_quorum()
-            && is_due()
-            && Instant::now() < deadline
-        {
+        let can_compare = || self.checks_replicas && self.connected().count() > 1 && self.has_quorum();
+        while can_compare() && is_due() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -462,6 +458,12 @@ impl fmt::Debug for TestCluster {
             .field("isolated", &self.isolated)
             .finish_non_exhaustive()
     }
+}
+
+/// A node that is starting on a blocking thread.
+struct PendingStart {
+    id: u64,
+    task: JoinHandle<Result<Process, TestClusterError>>,
 }
 
 /// Creates the state machine of the node with this ID.

@@ -53,7 +53,7 @@ impl Process {
             Ok(attached.attach(environment?))
         });
         let observer = cluster.replicas.observer(builder.config.id);
-        let hosts_partitions_as = builder.config.partitioning.as_ref().map(|_| builder.config.id);
+        let hosts_partitions_as = builder.config.partitioning.is_some().then_some(builder.config.id);
         // The nodes take turns, in case a request for votes arrives before the bootstrap. A recording could not replay this.
         let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
         let settings = NodeSettings {
@@ -94,13 +94,8 @@ impl Process {
     /// Describes why a new topic would leave this node out. A node without replicas is ready in spite of that.
     async fn partitions_not_ready_reason(&self) -> Option<String> {
         let id = self.hosts_partitions_as?;
-        match self
-            .control
-            .own_client()
-            .metadata()
-            .await
-            .map(|(_, metadata)| metadata.node(id).map(|record| record.state))
-        {
+        let result = self.control.own_client().metadata().await;
+        match result.map(|(_, metadata)| metadata.node(id).map(|record| record.state)) {
             Ok(Some(NodeState::Active)) => None,
             Ok(Some(state)) => Some(format!("its state for partitions is {state:?}")),
             Ok(None) => Some("it has not registered for partitions".to_owned()),
@@ -108,7 +103,7 @@ impl Process {
         }
     }
 
-    /// Ends the node and its clients without a word to the other nodes, and waits until it has released everything.
+    /// Ends the node and its clients without notifying the other nodes, and waits until it has released everything.
     pub(super) async fn kill(&self) {
         self.cable.remove();
         self.control.kill();

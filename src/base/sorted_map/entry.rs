@@ -6,6 +6,7 @@ use super::{Position, SortedMap};
 pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
+    /// The position of the key, or that at which it belongs, as in [`slice::binary_search`].
     found: Result<Position, Position>,
 }
 
@@ -20,7 +21,8 @@ impl<'a, K, V> Entry<'a, K, V> {
     /// Changes the value, if there is one.
     pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Entry<'a, K, V> {
         if let Ok(at) = self.found {
-            change(&mut self.map.at_mut(at).1);
+            let (_, value) = self.map.at_mut(at);
+            change(value);
         }
         self
     }
@@ -31,7 +33,8 @@ impl<'a, K, V> Entry<'a, K, V> {
             Ok(at) => at,
             Err(at) => self.map.insert_at(at, self.key, make()),
         };
-        &mut self.map.at_mut(at).1
+        let (_, value) = self.map.at_mut(at);
+        value
     }
 
     /// Returns the value, which is `value` if there was none.

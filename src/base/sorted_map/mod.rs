@@ -74,7 +74,8 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let Ok(at) = self.search(key) else { return None };
-        Some(&self.chunk(at.chunk)[at.index].1)
+        let (_, value) = &self.chunk(at.chunk)[at.index];
+        Some(value)
     }
 
     /// Returns a mutable reference to the value of a key.
@@ -83,7 +84,8 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let Ok(at) = self.search(key) else { return None };
-        Some(&mut self.at_mut(at).1)
+        let (_, value) = self.at_mut(at);
+        Some(value)
     }
 
     /// Returns whether a key has a value.
@@ -129,7 +131,10 @@ impl<K, V> SortedMap<K, V> {
             _ => self.search(&key),
         };
         match found {
-            Ok(at) => Some(mem::replace(&mut self.at_mut(at).1, value)),
+            Ok(at) => {
+                let (_, stored) = self.at_mut(at);
+                Some(mem::replace(stored, value))
+            }
             Err(at) => {
                 self.insert_at(at, key, value);
                 None
@@ -143,7 +148,8 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let Ok(mut at) = self.search(key) else { return None };
-        Some(self.remove_at(&mut at).1)
+        let (_, value) = self.remove_at(&mut at);
+        Some(value)
     }
 
     /// Removes the entry with the least key.
@@ -238,7 +244,8 @@ impl<K, V> SortedMap<K, V> {
         let mut indexes = 0..entries.len();
         while indexes.start < indexes.end {
             let index = (indexes.start + indexes.end) / 2;
-            match entries[index].0.borrow().cmp(key) {
+            let (candidate, _) = &entries[index];
+            match candidate.borrow().cmp(key) {
                 Ordering::Less => indexes.start = index + 1,
                 Ordering::Equal => return Ok(Position { chunk, index }),
                 Ordering::Greater => indexes.end = index,
@@ -352,7 +359,8 @@ impl<K, V> SortedMap<K, V> {
             let before = entries.len();
             entries.retain_mut(|(key, value)| condition(key, value));
             self.length -= before - entries.len();
-            if chunk == 0 || self.merge_with_next(chunk - 1).is_none() {
+            let was_merged = chunk > 0 && self.merge_with_next(chunk - 1).is_some();
+            if !was_merged {
                 chunk += 1;
             }
         }

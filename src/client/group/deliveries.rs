@@ -115,10 +115,11 @@ impl Deliveries {
 
     /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
-        let run = self.in_progress.as_mut().or(self.ready.front_mut().filter(|run| !run.blocks_reader));
-        let Some(run) = run.filter(|run| run.partition_number() == position.partition().number) else {
+        let put_back = self.ready.front_mut().filter(|run| !run.blocks_reader);
+        let Some(run) = self.in_progress.as_mut().or(put_back) else { return false };
+        if run.partition_number() != position.partition().number {
             return false;
-        };
+        }
         let count = run.records.partition_point(|record| record.offset < position.offset());
         run.records.drain(..count);
         self.ready.pop_front_if(|run| run.records.is_empty());

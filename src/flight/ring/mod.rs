@@ -135,8 +135,10 @@ pub struct Tape {
     payloads: Payloads,
     key: Key,
     image: Box<Image>,
-    /// Steps of the older half, and of the newer one if there are two.
-    steps: (Blocks, Option<Blocks>),
+    /// Steps after the image.
+    steps: Blocks,
+    /// Steps of the newer half, if there are two.
+    later_steps: Option<Blocks>,
     built: Vec<Bytes>,
 }
 
@@ -164,8 +166,11 @@ impl Ring {
 
     /// Records an input. Call this before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
-        self.has_received_chunk |=
-            matches!(input, Input::Message { message, .. } if message.is_snapshot_chunk());
+        if let Input::Message { message, .. } = input
+            && message.is_snapshot_chunk()
+        {
+            self.has_received_chunk = true;
+        }
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };
@@ -188,7 +193,10 @@ impl Ring {
             let is_own = self.shared.iter().any(|state| shares_memory(state, &snapshot.state));
             // So does a large one that it has joined. Earlier images would keep all its parts.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
-            self.must_restart |= (!is_own || has_received_chunk) && self.payloads == Payloads::Hashed;
+            let is_from_leader = !is_own || has_received_chunk;
+            if is_from_leader && self.payloads == Payloads::Hashed {
+                self.must_restart = true;
+            }
         }
         if self.newer.is_some() {
             let digest = self.digests.of(output);
@@ -206,7 +214,8 @@ impl Ring {
             self.must_restart = false;
             return;
         };
-        if !core::mem::replace(&mut self.is_settled, true) {
+        if !self.is_settled {
+            self.is_settled = true;
             newer.steps.push(&StoredStep::Settled);
         }
         newer.released = newer.released.saturating_add(released);
@@ -237,23 +246,27 @@ impl Ring {
     pub fn take(&mut self, reason: Reason) -> Option<Tape> {
         let older = self.older.take();
         let newer = self.newer.take();
-        if core::mem::take(&mut self.must_restart) {
+        if self.must_restart {
+            self.must_restart = false;
             return None;
         }
-        let (Half { image, steps, mut built, .. }, more) = match (older, newer) {
-            (Some(older), newer) => (older, newer),
-            (None, newer) => (newer?, None),
+        let (first, second) = match older {
+            Some(older) => (older, newer),
+            None => (newer?, None),
         };
-        let more = more.map(|half| {
-            built.extend(half.built);
-            half.steps
-        });
-        Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps: (steps, more), built })
+        let Half { image, steps, mut built, .. } = first;
+        let mut later_steps = None;
+        if let Some(second) = second {
+            built.extend(second.built);
+            later_steps = Some(second.steps);
+        }
+        Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps, later_steps, built })
     }
 
     /// Takes the data that the ring has discarded. It may hold a whole snapshot, so drop it on another thread.
     pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
-        Some(core::mem::take(&mut self.discarded)).filter(|discarded| !discarded.is_empty())
+        let discarded = core::mem::take(&mut self.discarded);
+        (!discarded.is_empty()).then_some(discarded)
     }
 
     /// Returns the number of bytes of snapshots that the node has released since it last settled.
@@ -279,7 +292,9 @@ impl Ring {
             self.discarded.push(older);
         }
         self.older = self.newer.replace(next);
-        self.discarded.extend(self.older.take_if(|_| self.must_restart));
+        if self.must_restart {
+            self.discarded.extend(self.older.take());
+        }
         self.must_restart = false;
         true
     }
@@ -320,9 +335,8 @@ impl Tape {
     /// Converts the recording into the chunks of a file.
     #[must_use]
     pub fn into_chunks(self) -> Chunks<Steps> {
-        let Tape { reason, payloads, key, image, steps, built } = self;
-        let (first, more) = steps;
-        let blocks = first.into_full().chain(more.unwrap_or_default().into_full());
+        let Tape { reason, payloads, key, image, steps, later_steps, built } = self;
+        let blocks = steps.into_full().chain(later_steps.unwrap_or_default().into_full());
         let steps = Steps { blocks, block: Vec::new(), read: 0, built: built.into_iter() };
         Chunks::new(&reason, payloads, Some(key), &image, steps)
     }
