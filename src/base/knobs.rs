@@ -106,10 +106,7 @@ mod lowered {
 
     /// Keeps [`Knobs`] in effect on this thread until it is dropped.
     #[must_use]
-    pub struct Scope {
-        previous: Knobs,
-        not_send: PhantomData<*const ()>,
-    }
+    pub struct Scope(Knobs, PhantomData<*const ()>);
 
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
         let found = CURRENT.with_borrow(|current| {
@@ -121,7 +118,7 @@ mod lowered {
     impl Knobs {
         /// Puts these values into effect on this thread.
         pub fn enter(self) -> Scope {
-            Scope { previous: CURRENT.replace(self), not_send: PhantomData }
+            Scope(CURRENT.replace(self), PhantomData)
         }
     }
 
@@ -137,7 +134,8 @@ mod lowered {
 
     impl Drop for Scope {
         fn drop(&mut self) {
-            CURRENT.set(self.previous);
+            let Scope(previous, _) = self;
+            CURRENT.set(*previous);
         }
     }
 
