@@ -83,7 +83,7 @@ fn with_advice(error: StorageError) -> Failure {
 /// Rejects a data directory with an unfinished quarantine or restore.
 pub fn check_no_unfinished_work(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
-        let place = folder.data_dir();
+        let place = folder.place();
         return Err(Failure(format!(
             "{place} is damaged, and its quarantine is unfinished: start the node to finish it"
         )));
@@ -217,7 +217,7 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     if let Some(snapshot) = &durable.snapshot {
         ClusterState::restore(&snapshot.state)?;
     }
-    let batches: usize = survey.sizes.values().map(|(batches, _)| batches).sum();
+    let batches: u64 = survey.sizes.values().map(|(batches, _)| batches).sum();
     let bytes: u64 = survey.sizes.values().map(|(_, bytes)| bytes).sum();
     if survey.corrected_bits > 0 {
         let bits = survey.corrected_bits;

@@ -339,7 +339,9 @@ impl Reader {
             let Some(position) = self.consumer.position() else { continue };
             self.from = None;
             let is_at_end = end.is_some_and(|end| end <= position.offset());
-            let sent = sender.send(Read { position, records: consumed, _memory: reservation }).await;
+            let sent = sender
+                .send(Read { position: position.clone(), records: consumed, _memory: reservation })
+                .await;
             if sent.is_err() || is_at_end {
                 return Ok(());
             }
