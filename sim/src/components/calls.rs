@@ -6,7 +6,7 @@
 //! * A command that may have been applied is retried only under the same number, and is never reported as not applied.
 //! * A session gives each number to one command. A command that is too large is never sent.
 //! * An outcome that the client does not wait for has no effect.
-//! * A retry follows a pause, unless it has a new number or was redirected to another node.
+//! * A retry follows a backoff, unless it has a new number or was redirected to another node.
 //! * A request has a further attempt in flight only after the documented silence. A command outside a session never has one.
 
 use core::time::Duration;
@@ -29,7 +29,7 @@ use crate::kit::runtime::panics::caught;
 
 const STEPS: u64 = 400;
 const TIMEOUT_MILLIS_MAX: u64 = 3000;
-/// The longest timeout of a patient request, which outlasts two silent attempts.
+/// Upper bound of the long timeouts, which outlast two silent attempts.
 const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
 /// Time without an answer after which the client also tries another node.
 const SILENCE: Duration = Duration::from_secs(6);
@@ -104,7 +104,7 @@ struct Pending {
     repeats_by: Option<Instant>,
     /// Destination of the last attempt.
     sent_to: Option<PeerName>,
-    /// Time of the last outcome that calls for a pause.
+    /// Time of the last outcome that calls for a backoff.
     paused_at: Option<Instant>,
     may_be_applied: bool,
     /// The reply to the last attempt that has an outcome.
@@ -143,7 +143,9 @@ impl World {
     fn begin(&mut self, id: u64) {
         let longest = if self.random.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
         let until = self.now + Duration::from_millis(self.random.below(longest));
-        let session = LogIndex::new(self.session.value() - u64::from(self.random.chance(1, 4)));
+        let uses_previous_session = self.random.chance(1, 4);
+        let session =
+            if uses_previous_session { LogIndex::new(self.session.value() - 1) } else { self.session };
         let ask = |request| ClientInput::Ask { id, request, until };
         let execute = |command| ClientInput::Execute { id, session, command, until };
         let (kind, input) = match self.random.below(20) {
@@ -278,7 +280,7 @@ impl World {
         if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
             return self.lifetimes.get(session).map(|lifetime| SILENCE.min(*lifetime / 4));
         }
-        (!matches!(request, Request::Propose(Proposal::Command(_)))).then_some(SILENCE)
+        if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE) }
     }
 
     fn handle(&mut self, input: ClientInput) {
@@ -302,7 +304,8 @@ impl World {
         let silence = self.silence_of(request);
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
         pending.silent_at = silence.map(|first| self.now + first * (1 << pending.silent.len()));
-        assert_eq!(pending.awaited.replace(attempt), None, "request {id} has two attempts in flight");
+        assert_eq!(pending.awaited, None, "request {id} has two attempts in flight");
+        pending.awaited = Some(attempt);
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
         pending.sent_to = Some(to);
         pending.repeats_by = None;
@@ -311,8 +314,8 @@ impl World {
             pending.kind != Kind::Command || !pending.may_be_applied,
             "command {id} may be applied twice"
         );
-        if let (Kind::InSession, Request::Propose(Proposal::Once { ticket, command })) =
-            (pending.kind, request)
+        if pending.kind == Kind::InSession
+            && let Request::Propose(Proposal::Once { ticket, command }) = request
         {
             assert!(command.len() < TOO_LARGE, "command {id} is too large to be sent");
             match self.numbers.insert((ticket.session, ticket.number), id) {

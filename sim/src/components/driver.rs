@@ -40,6 +40,7 @@ pub(super) struct Process<M> {
     pub(super) machine: NodeMachine<M>,
     /// Time until which it works or is paused.
     pub(super) busy_until: Instant,
+    /// Distinguishes it from the earlier processes of its host.
     number: u64,
     queue: Queue<Work>,
     /// Its requests without a reply.
@@ -127,9 +128,11 @@ pub(super) trait Driver {
         let end = self.processes().now + within;
         while !holds(self) {
             let processes = self.processes();
-            let next = processes.next_turn().filter(|(at, _)| *at <= end);
-            processes.now = processes.now.max(next.map_or(end, |(at, _)| at));
-            let Some((_, host)) = next else { return false };
+            let Some((at, host)) = processes.next_turn().filter(|(at, _)| *at <= end) else {
+                processes.now = processes.now.max(end);
+                return false;
+            };
+            processes.now = processes.now.max(at);
             self.turn(host);
         }
         true

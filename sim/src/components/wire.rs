@@ -29,7 +29,7 @@ pub(super) const EVERY_SOCKET: &str = "service:7000";
 const HEADER_BYTES: u64 = 28;
 /// Size of the largest packet that the link carries, in bytes.
 const MTU: u64 = 1500;
-/// Bytes that the link's queue holds beyond those of its time.
+/// Bytes that the link's queue holds in addition to what it transmits within its maximum queueing delay.
 const QUEUE_BYTES: u64 = 32 * 1024;
 
 /// Runs a world on a runtime whose clock is paused.
@@ -56,17 +56,30 @@ struct State {
     queue: Duration,
     /// For each direction of the link, the time until which it is busy.
     busy_until: [Instant; 2],
-    /// Bytes that were sent to the link, by whether they went to the far network, and by their host in the near one.
-    sent: SortedMap<(bool, IpAddr), u64>,
+    /// Bytes that were sent to the link.
+    sent: SortedMap<Flow, u64>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     datagrams: u64,
 }
 
+/// The traffic of one host of the near network in one direction of the link.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Flow {
+    to_far: bool,
+    near_host: IpAddr,
+}
+
 #[derive(Debug, Default)]
 struct Mailbox {
-    /// Datagrams by their times of arrival, with their senders.
-    arriving: SortedMap<(Instant, u64), (SocketAddr, Vec<u8>)>,
+    /// Datagrams by their times of arrival and their sequence numbers.
+    arriving: SortedMap<(Instant, u64), Datagram>,
     waker: Option<Waker>,
+}
+
+#[derive(Debug)]
+struct Datagram {
+    from: SocketAddr,
+    payload: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -122,17 +135,12 @@ impl Wire {
 
     /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
     pub(super) fn sent(&self, to_far: bool) -> u64 {
-        lock(&self.0)
-            .sent
-            .iter()
-            .filter(|((direction, _), _)| *direction == to_far)
-            .map(|(_, bytes)| bytes)
-            .sum()
+        lock(&self.0).sent.iter().filter(|(flow, _)| flow.to_far == to_far).map(|(_, bytes)| bytes).sum()
     }
 
     /// Returns the part of those bytes that belongs to one near host.
     pub(super) fn sent_of(&self, to_far: bool, near: IpAddr) -> u64 {
-        lock(&self.0).sent.get(&(to_far, near)).copied().unwrap_or_default()
+        lock(&self.0).sent.get(&Flow { to_far, near_host: near }).copied().unwrap_or_default()
     }
 }
 
@@ -187,14 +195,17 @@ impl AsyncUdpSocket for Socket {
             Some(Instant::now())
         } else {
             let near = if is_far(to) { self.address } else { to };
-            *state.sent.entry((is_far(to), near.ip())).or_default() += bytes;
+            *state.sent.entry(Flow { to_far: is_far(to), near_host: near.ip() }).or_default() += bytes;
             state.cross(is_far(to), bytes)
         };
-        if let Some((due, mailbox)) = due.zip(state.mailboxes.get_mut(&to)) {
+        if let Some(due) = due
+            && let Some(mailbox) = state.mailboxes.get_mut(&to)
+        {
             state.datagrams += 1;
             let is_first = mailbox.arriving.first_key_value().is_none_or(|((first, _), _)| due < *first);
-            mailbox.arriving.insert((due, state.datagrams), (self.address, transmit.contents.to_vec()));
-            if let Some(waker) = mailbox.waker.take_if(|_| is_first) {
+            let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
+            mailbox.arriving.insert((due, state.datagrams), datagram);
+            if is_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }
         }
@@ -216,9 +227,9 @@ impl AsyncUdpSocket for Socket {
             alarm.as_mut().reset(due);
             ready!(alarm.as_mut().poll(context));
         }
-        let (_, (from, datagram)) = mailbox.arriving.pop_first().expect("a datagram is due");
-        let length = datagram.len().min(buffers[0].len());
-        buffers[0][..length].copy_from_slice(&datagram[..length]);
+        let (_, Datagram { from, payload }) = mailbox.arriving.pop_first().expect("a datagram is due");
+        let length = payload.len().min(buffers[0].len());
+        buffers[0][..length].copy_from_slice(&payload[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };
         Poll::Ready(Ok(1))
     }

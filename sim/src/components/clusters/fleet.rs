@@ -45,6 +45,7 @@ pub(super) struct Fleet {
     /// The lineage that each process names in its streams.
     stamps: SortedMap<u64, Lineage>,
     last_command: u8,
+    /// The host that is sampled more often than the others.
     favorite: u64,
     narrates: bool,
 }
@@ -120,10 +121,9 @@ impl Fleet {
                 Some(seed) => durable.survive_independently(node, wall, seed),
                 None => durable.survive_at(node, wall),
             };
-            return host
-                .disk
-                .write(&plan.expect("a member can be recovered").batch)
-                .expect("memory does not fail");
+            let batch = plan.expect("a member can be recovered").batch;
+            host.disk.write(&batch).expect("memory does not fail");
+            return;
         }
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
         let mut file = Vec::new();
@@ -283,7 +283,12 @@ impl Fleet {
         let all = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let parsed = all.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
         let possible = parsed.filter(|found| name.as_str().starts_with("host") || !found.ip().is_loopback());
-        let addresses = possible.filter(|_| self.draws.chance(1, 3)).collect();
+        let mut addresses = Vec::new();
+        for address in possible {
+            if self.draws.chance(1, 3) {
+                addresses.push(address);
+            }
+        }
         let resolved = NodeInput::gossip(swim::Input::Resolved { name, addresses });
         self.processes.schedule(host, TICK, Work::Input(resolved));
     }

@@ -27,7 +27,7 @@ pub(super) fn heal(fleet: &mut Fleet) {
     assert_eq!(violation, None, "a healed fleet makes progress");
 }
 
-/// Each leader commits a command or yields. Of two connected clusters with different founders, at most one commits.
+/// Each leader commits a command or yields. Of two connected clusters with different initial voters, at most one commits.
 fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     let asked: Vec<_> =
         fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
@@ -53,26 +53,28 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
     Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"))
 }
 
+/// Returns whether the nodes on two hosts belong to different clusters, and must have noticed each other.
 fn have_met(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
     let is_linked = fleet.links[&ours].values().any(|link| *link == Link::Up(theirs));
-    // After the leap of a recovery, a cluster may take any unknown ID for a lost member.
+    // A recovery makes the log index jump. Afterwards, a cluster may take any unknown ID for a lost member.
     let is_recovered = |host| fleet.node(host).indexes().is_some_and(|it| it.last.value() > u32::MAX.into());
-    is_linked
-        && !is_recovered(ours)
-        && !is_recovered(theirs)
-        && !fleet.has_strangers
-        && founders(fleet, ours) != founders(fleet, theirs)
-        && listens(fleet, ours, theirs)
-        && listens(fleet, theirs, ours)
+    if !is_linked || fleet.has_strangers {
+        return false;
+    }
+    if is_recovered(ours) || is_recovered(theirs) {
+        return false;
+    }
+    let are_different_clusters = founders(fleet, ours) != founders(fleet, theirs);
+    are_different_clusters && listens(fleet, ours, theirs) && listens(fleet, theirs, ours)
 }
 
 /// Returns whether a node has no reason to ignore another one.
 fn listens(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
     let other = fleet.node(theirs).id();
-    fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&theirs].binary)
-        && !fleet.is_duplicate(other)
-        && !is_revoked(fleet, ours, other)
-        && fleet.node(ours).membership().is_some_and(|members| !members.removed().contains(&other))
+    let is_compatible = fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&theirs].binary);
+    let Some(members) = fleet.node(ours).membership() else { return false };
+    let is_excluded = is_revoked(fleet, ours, other) || members.removed().contains(&other);
+    is_compatible && !is_excluded && !fleet.is_duplicate(other)
 }
 
 /// Each request has its reply, and a connected quorum that agrees on its members has a leader.
@@ -85,13 +87,11 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         let Some(members) = node.membership().filter(|members| members.is_voter(node.id())) else { continue };
         let agrees = |peer: &u64| {
             let other = fleet.node(*peer);
-            other.membership() == Some(members)
-                && !follows_other_machine(fleet, *host, *peer)
-                && other.lineage() == node.lineage()
-                && founders(fleet, *peer) == founders(fleet, *host)
-                && listens(fleet, *host, *peer)
-                && knows_address(fleet, *host, *peer)
-                && knows_address(fleet, *peer, *host)
+            let is_same_cluster =
+                other.lineage() == node.lineage() && founders(fleet, *peer) == founders(fleet, *host);
+            let is_reachable = knows_address(fleet, *host, *peer) && knows_address(fleet, *peer, *host);
+            let is_accepted = listens(fleet, *host, *peer) && !follows_other_machine(fleet, *host, *peer);
+            other.membership() == Some(members) && is_same_cluster && is_reachable && is_accepted
         };
         let voters: BTreeSet<_> =
             fleet.running().into_iter().filter(agrees).map(|peer| fleet.node(peer).id()).collect();

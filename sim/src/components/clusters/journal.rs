@@ -14,7 +14,10 @@ pub(super) struct Journal {
 impl Journal {
     /// Returns whether two binaries may be in one cluster, as far as their names tell.
     pub(super) fn is_same_machine(&self, other: &Journal) -> bool {
-        self.rules.name().zip(other.rules.name()).is_none_or(|(ours, theirs)| ours == theirs)
+        match (self.rules.name(), other.rules.name()) {
+            (Some(name), Some(other_name)) => name == other_name,
+            _ => true,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Draws what the operator does to the hosts, and the faults that strike them.
+//! Draws what the operator does to the hosts, and the faults that they suffer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -124,7 +124,8 @@ pub(super) fn operate(fleet: &mut Fleet) {
         }
         let action = operator.fleet.pick(&actions);
         let is_message = matches!(action, Action::Request | Action::Enroll | Action::Strangers);
-        for _ in 0..if is_message { BURST } else { 1 } {
+        let repetitions = if is_message { BURST } else { 1 };
+        for _ in 0..repetitions {
             operator.act(action);
         }
     }
@@ -134,9 +135,10 @@ impl Operator<'_> {
     fn act(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
         let installed: Vec<u64> = fleet.hosts.keys().copied().collect();
-        let host = Some(fleet.draw_host())
-            .filter(|host| installed.contains(host))
-            .unwrap_or_else(|| fleet.pick(&installed));
+        let mut host = fleet.draw_host();
+        if !installed.contains(&host) {
+            host = fleet.pick(&installed);
+        }
         let mut contacts = fleet.processes.leaders();
         if contacts.is_empty() || fleet.draws.chance(1, 6) {
             contacts = fleet.running();
@@ -220,7 +222,8 @@ impl Operator<'_> {
             new.binary.rules = draw_rules(self.fleet);
         }
         if self.errs() {
-            new.config.partitioning = new.config.partitioning.xor(Some(Partitioning::default()));
+            new.config.partitioning =
+                if new.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
         }
         self.fleet.install(host, new);
     }
@@ -229,7 +232,7 @@ impl Operator<'_> {
         let errs = self.errs();
         let fleet = &mut *self.fleet;
         let mut edited = fleet.hosts[&host].clone();
-        // Without a lineage, the operator has to keep two clusters with the same founders apart.
+        // Without a lineage, the operator has to keep two clusters with the same initial voters apart.
         let has_lineage =
             fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
         match edit {

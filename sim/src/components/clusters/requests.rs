@@ -57,14 +57,14 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
             Command::SetFeatureLevel { from, to: from + 1 }
         }
         _ => {
-            let registered: Vec<NodeId> = fleet
+            let mut nodes: Vec<NodeId> = fleet
                 .node(host)
                 .metadata()
                 .nodes()
                 .filter(|(_, record)| record.state == NodeState::Active)
                 .map(|(node, _)| node)
                 .collect();
-            let nodes: Vec<NodeId> = registered.into_iter().filter(|_| fleet.draws.chance(3, 4)).collect();
+            nodes.retain(|_| fleet.draws.chance(3, 4));
             let replicas = nodes.len().try_into().expect("a few");
             let name = format!("topic{}", fleet.draws.below(3));
             let spec = TopicSpec {
@@ -103,10 +103,8 @@ fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool
         };
         steps.iter().any(is_invalid)
     } else if let Request::AddMember { node, .. } = request {
-        from != Caller::Operator
-            || members.contains(*node)
-            || members.removed().contains(node)
-            || is_revoked(fleet, host, *node)
+        let is_used = members.contains(*node) || members.removed().contains(node);
+        from != Caller::Operator || is_used || is_revoked(fleet, host, *node)
     } else if let Request::HandOver { to: Some(node) } = request {
         from != Caller::Operator || !members.is_voter(*node)
     } else {

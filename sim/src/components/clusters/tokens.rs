@@ -17,6 +17,12 @@ use crate::components::envelope::{self, ENROLL, MARK};
 
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
+/// Lowest feature level that has join tokens.
+const TOKENS_LEVEL: u16 = 4;
+
+/// Lowest feature level at which a joining node must prove that it holds the token.
+const PROOF_LEVEL: u16 = 5;
+
 /// The neutral element of Ed25519. With this key, one constant signs every statement, so the world needs no signer.
 const TOKEN: Key = {
     let mut key = [0; 32];
@@ -58,7 +64,10 @@ impl Tokens {
     /// Sends a request, and repeats it once if it is pending. Returns the ID and the host of a node that it admits.
     pub(super) fn send(&mut self, fleet: &mut Fleet, contact: u64) -> Option<(NodeId, u64)> {
         // A joining node often applies again from the same host.
-        let host = self.last_host.filter(|_| fleet.draws.chance(1, 2)).unwrap_or_else(|| fleet.draw_host());
+        let host = match self.last_host {
+            Some(host) if fleet.draws.chance(1, 2) => host,
+            _ => fleet.draw_host(),
+        };
         self.last_host = Some(host);
         let request = if self.created_at.contains(&contact) || fleet.draws.chance(1, 3) {
             draw(fleet, host)
@@ -81,7 +90,7 @@ impl Tokens {
         }
         let Response::Admitted(node) = response else { return None };
         fleet.history.marks.add(Mark::Admitted, 1);
-        (!is_revoked(fleet, contact, node)).then_some((node, host))
+        if is_revoked(fleet, contact, node) { None } else { Some((node, host)) }
     }
 }
 
@@ -116,10 +125,10 @@ fn ask(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
     let level = node.metadata().feature_level();
     let is_valid = match request {
         Request::Uncertified => true,
-        _ if level < 4 => false,
+        _ if level < TOKENS_LEVEL => false,
         Request::Change(Change::Admit(..)) => false,
         Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
-        Request::Admit(_) => level < 5,
+        Request::Admit(_) => level < PROOF_LEVEL,
         Request::AdmitProved(_, given) => *given == proof(),
         Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
     };

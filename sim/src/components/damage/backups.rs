@@ -28,10 +28,10 @@ const HEADER_BYTES: usize = 12;
 const PIECE_HEADER_BYTES: usize = 16;
 const WALL: WallSeconds = WallSeconds(200_000_000);
 
-/// A piece of a backup, with the encoding of the library's private type.
+/// A chunk of a backup, with the encoding of the library's private type.
 #[derive(serde::Deserialize, serde::Serialize)]
 enum Piece {
-    Head(Box<(Owner, Snapshot, Vec<Entry>, HardState, FormationState)>),
+    Head(Box<Head>),
     Part(Vec<Change>),
     End(u64),
     Database(Bytes),
@@ -39,6 +39,16 @@ enum Piece {
     Snapshot(Bytes),
     Entries(Vec<Entry>),
     Copied(Vec<u64>, Vec<u64>),
+}
+
+/// The first chunk of a node's backup.
+#[derive(Clone, serde::Deserialize, serde::Serialize)]
+struct Head {
+    owner: Owner,
+    snapshot: Snapshot,
+    entries: Vec<Entry>,
+    hard_state: HardState,
+    formation_state: FormationState,
 }
 
 /// What happens to a backup before it is restored. The last two keep its checksums valid.
@@ -101,7 +111,8 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
     assert!(fate == Fate::PieceMissing || is_verified != is_damaged, "`verify` misjudges a backup: {fate:?}");
     let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(WALL));
     let Ok(backup) = open(&file) else {
-        return assert!(fate != Fate::Intact || !may_restore, "an intact backup cannot be opened");
+        assert!(fate != Fate::Intact || !may_restore, "an intact backup cannot be opened");
+        return;
     };
     assert!(may_restore, "{target:?} can restore the backup of another node");
 
@@ -168,13 +179,15 @@ fn occupy(choices: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
     Ok(is_vacant)
 }
 
-/// Returns a copy of a node's backup that has met this fate.
+/// Returns a copy of a node's backup with this damage.
 fn copy(choices: &mut Stream, intact: &[u8], fate: Fate, is_of_cluster: bool) -> Vec<u8> {
     let (header, mut rest) = intact.split_at(HEADER_BYTES);
     let mut pieces = Vec::new();
     while let Some(body) = rest.get(PIECE_HEADER_BYTES..) {
         let (mut piece, used) = codec::decode_prefix(body).expect("the backup is intact");
-        if let (Piece::Part(changes), Fate::ChangesForged) = (&mut piece, fate) {
+        if fate == Fate::ChangesForged
+            && let Piece::Part(changes) = &mut piece
+        {
             forge(choices, changes);
         }
         pieces.push(piece);
@@ -182,7 +195,7 @@ fn copy(choices: &mut Stream, intact: &[u8], fate: Fate, is_of_cluster: bool) ->
     }
     if is_of_cluster {
         let Piece::Head(head) = &pieces[0] else { panic!("the backup of a node begins with its head") };
-        let (_, snapshot, entries, ..) = (**head).clone();
+        let Head { snapshot, entries, .. } = (**head).clone();
         pieces.splice(..0, [Piece::OfCluster, Piece::Snapshot(snapshot.state)]);
         assert!(entries.is_empty(), "the last snapshot covers all entries");
         pieces.insert(pieces.len() - 1, Piece::Copied(Vec::new(), Vec::new()));

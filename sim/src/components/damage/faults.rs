@@ -1,4 +1,4 @@
-//! Draws damage to the files of a segment log, and keeps track of what that damage excuses.
+//! Draws damage to the files of a segment log, and keeps track of the errors that it explains.
 
 use rivven_cluster::driver::{FileBytes as _, Folder as _, StorageError};
 use rivven_cluster::primitives::to_u64;
@@ -9,7 +9,7 @@ use super::run::Run;
 use crate::cluster::storage::folder::SimFolder;
 use crate::kit::runtime::choice::{below, pick};
 
-/// What damage may cost. Each level includes those before it.
+/// The errors that damage may cause. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Severity {
     /// Nothing.

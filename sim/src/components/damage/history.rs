@@ -109,7 +109,9 @@ impl History {
 
     /// Checks what a start has found, and undoes the last write if a crash has lost it.
     pub(super) fn check_start(&mut self, found: &Durable) {
-        if let Some(before) = self.before.take().filter(|_| !self.matches(found)) {
+        if let Some(before) = self.before.take()
+            && !self.matches(found)
+        {
             self.life = before;
             self.epoch = self.epoch.next();
         }

@@ -1,4 +1,4 @@
-//! The files of a segment log, as far as it takes to aim damage and to imitate other releases.
+//! The files of a segment log, as far as it takes to place damage and to imitate other releases.
 
 use core::ops::Range;
 
@@ -12,6 +12,11 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 const FIRST_RECORD: usize = 4096;
 
+// The checksums in the header of a record: that of the record, that of the previous record, and that of the header.
+const CHECKSUM: Range<usize> = 4..8;
+const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
+const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
+
 pub(super) fn names(disk: &SimFolder, prefix: &str) -> Vec<String> {
     let mut names = disk.attach().list().expect("the directory is readable");
     names.retain(|name| name.starts_with(prefix));
@@ -20,7 +25,7 @@ pub(super) fn names(disk: &SimFolder, prefix: &str) -> Vec<String> {
 
 pub(super) fn overwrite(disk: &SimFolder, name: &str, at: usize, bytes: &[u8]) {
     let mut file = disk.attach().open(name).expect("the file exists");
-    // Damage needs no room, also where the file has a hole.
+    // Damage needs no free space, also where the file has a hole.
     let written = disk.without_limit(|| file.write(to_u64(at), bytes));
     written.and_then(|()| file.sync()).expect("the disk is sound");
     disk.settle();
@@ -39,11 +44,11 @@ pub(super) fn records(segment: &[u8]) -> Vec<Range<usize>> {
     while let Some(header) = segment.get(at..at + RECORD_HEADER_BYTES) {
         let length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
         let end = at + RECORD_HEADER_BYTES + length;
-        if length == 0 || end > segment.len() || previous.is_some_and(|checksum| checksum != &header[16..20])
-        {
+        let breaks_chain = previous.is_some_and(|checksum| checksum != &header[PREVIOUS_CHECKSUM]);
+        if length == 0 || end > segment.len() || breaks_chain {
             break;
         }
-        previous = Some(&header[4..8]);
+        previous = Some(&header[CHECKSUM]);
         records.push(at..end);
         at = end.next_multiple_of(8);
     }
@@ -64,12 +69,12 @@ pub(super) fn remove_seals(disk: &SimFolder) {
             if let Some(at) = body.windows(seal.len()).position(|window| window == seal) {
                 body[at] = 1;
             }
-            header[16..20].copy_from_slice(&previous);
+            header[PREVIOUS_CHECKSUM].copy_from_slice(&previous);
             let location = [&number_and_salt[..], &offset, &header[8..20], &[0; 4]].concat();
             previous = crc32c(&[&location[..], body].concat());
-            header[4..8].copy_from_slice(&previous);
+            header[CHECKSUM].copy_from_slice(&previous);
             let own = crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous].concat());
-            header[20..].copy_from_slice(&own);
+            header[HEADER_CHECKSUM].copy_from_slice(&own);
         }
         overwrite(disk, &name, 0, &bytes);
     }

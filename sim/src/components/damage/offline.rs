@@ -100,8 +100,10 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
         let written = &run.history.written[&(*partition, batch.epoch, batch.first)];
         assert!(Batch { count: written.count, ..batch.clone() } == *written, "a salvage invents a batch");
     }
-    for pair in found.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
-        assert_eq!(pair[0].1.end(), pair[1].1.first, "a salvaged log is not consecutive");
+    for [(partition, batch), (next_partition, next)] in found.array_windows() {
+        if partition == next_partition {
+            assert_eq!(batch.end(), next.first, "a salvaged log is not consecutive");
+        }
     }
     assert!(
         faults.worst > Severity::Harmless || found == run.history.live(),
@@ -127,7 +129,10 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let segments = [layout::names(disk, "log-"), layout::names(disk, "damaged.1.log-")].concat();
     match open_or_quarantine(&disk.attach(), resume) {
         Ok((_, found)) => assert_eq!(found.standing, FormationState::Damaged, "a quarantine leaves no trace"),
-        Err(error) => return assert!(error.needs_correction(), "a quarantine fails: {error}"),
+        Err(error) => {
+            assert!(error.needs_correction(), "a quarantine fails: {error}");
+            return;
+        }
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);

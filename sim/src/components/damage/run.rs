@@ -7,7 +7,7 @@ use crate::components::Counts;
 
 pub(super) struct Run {
     pub(super) choices: Stream,
-    /// Choices that affect only copies of the store.
+    /// Makes the choices that affect only copies of the store.
     pub(super) probes: Stream,
     pub(super) history: History,
     pub(super) marks: Counts,

@@ -14,7 +14,7 @@ use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
 
 const PROCESSES: u64 = 6;
-/// Length of a segment in the few runs in which the store must divide its work into pieces, in bytes.
+/// Length of a segment in the few runs in which the store must divide its work into steps, in bytes.
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
 const PASSES: usize = 5;
@@ -47,7 +47,9 @@ pub(super) fn play(run: &mut Run) {
         };
         let result = if number < PROCESSES { node.work(&mut store) } else { node.back_up(&mut store) };
         node.run.narrate(format_args!("the process ends with {result:?}"));
-        if let Some(error) = result.err().filter(|_| !node.disk.has_lacked_room()) {
+        if let Err(error) = result
+            && !node.disk.has_lacked_room()
+        {
             node.faults.excuse(&error, Severity::Files);
         }
         let cut = *pick(&mut node.run.choices, &[Cut::Killed, Cut::Torn, Cut::Lost]);
@@ -204,7 +206,9 @@ impl Node<'_> {
         );
         for (partition, offsets) in found.damaged {
             let mut batches = self.run.history.copies(partition, offsets.start, offsets.end);
-            batches.retain(|_| repairs_all || self.run.choices.chance(1, 2));
+            if !repairs_all {
+                batches.retain(|_| self.run.choices.chance(1, 2));
+            }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
             self.run.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
         }
@@ -221,7 +225,7 @@ impl Node<'_> {
         Ok(found.ends_pass)
     }
 
-    /// Checks that the scrub does not take a passing failure of the whole disk for damage.
+    /// Checks that the scrub does not take a transient failure of the whole disk for damage.
     fn scrub_unreadable_disk(&mut self, store: &mut Store) {
         if self.faults.worst > Severity::Records {
             return;
@@ -239,7 +243,7 @@ impl Node<'_> {
         self.disk.set_disk_faults(intact);
     }
 
-    /// Repairs everything, after which the earlier damage excuses nothing.
+    /// Repairs everything, after which the earlier damage explains no error.
     fn heal(&mut self, store: &mut Store) -> Result<(), StorageError> {
         if self.faults.worst == Severity::Harmless {
             return Ok(());

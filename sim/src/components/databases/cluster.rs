@@ -178,8 +178,13 @@ impl Cluster {
     /// Lets time pass. It may stop early while a node installs a copy, so that the next step meets that.
     pub(super) fn pass_millis(&mut self, millis: u64) {
         self.reaches(Duration::from_millis(millis), |cluster| {
-            let has_read = |host: &Host| core::mem::take(&mut host.disk.state().has_read_spool);
-            cluster.hosts.values().any(has_read) && cluster.random.chance(2, 3)
+            for host in cluster.hosts.values() {
+                let has_read_spool = core::mem::take(&mut host.disk.state().has_read_spool);
+                if has_read_spool {
+                    return cluster.random.chance(2, 3);
+                }
+            }
+            false
         });
     }
 
@@ -216,7 +221,8 @@ impl Cluster {
 
     fn send(&mut self, mut from: NodeId, to: &Peer, mut message: Message) {
         let Some(to) = recipient(to) else {
-            return assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
+            assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
+            return;
         };
         if self.hosts[&from].is_isolated
             || self.hosts[&to].is_isolated
@@ -230,16 +236,21 @@ impl Cluster {
             let sent = self.sent.entry(parcel.length).or_default();
             sent.push(bytes.clone());
             let recent = sent.len().saturating_sub(*pick(&mut self.random, &[4, 200]));
-            match self.random.chance(self.fault_percent, 100).then(|| self.random.below(8)) {
-                None => {}
-                Some(0) => return,
-                Some(1) => from = NodeId::new(9).expect("it is not zero"),
-                Some(2) => bytes.truncate(below(&mut self.random, bytes.len() + 1)),
-                Some(3) => {
-                    let millis = self.random.between(10, 30);
-                    self.schedule(to, millis, Work::Input(NodeInput::message(from, message.clone().into())));
+            if self.random.chance(self.fault_percent, 100) {
+                match self.random.below(8) {
+                    0 => return,
+                    1 => from = NodeId::new(9).expect("it is not zero"),
+                    2 => bytes.truncate(below(&mut self.random, bytes.len() + 1)),
+                    3 => {
+                        let millis = self.random.between(10, 30);
+                        self.schedule(
+                            to,
+                            millis,
+                            Work::Input(NodeInput::message(from, message.clone().into())),
+                        );
+                    }
+                    _ => *bytes = pick(&mut self.random, &sent[recent..]).clone(),
                 }
-                Some(_) => *bytes = pick(&mut self.random, &sent[recent..]).clone(),
             }
         }
         self.schedule(to, 10, Work::Input(NodeInput::message(from, message.into())));
@@ -253,7 +264,9 @@ impl Cluster {
         };
         let chain = lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
         assert_eq!(*answer, codec::encode(&Some(chain)), "node {id} has wrong rows at index {index}");
-        if let (Reply::Answer { .. }, Some(served)) = (reply, self.served.get_mut(&id)) {
+        if matches!(reply, Reply::Answer { .. })
+            && let Some(served) = self.served.get_mut(&id)
+        {
             *served = (*served).max(*index);
         }
     }
@@ -310,10 +323,13 @@ impl Driver for Cluster {
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
         // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
         let may_lock = self.processes.node(id).lacks_state();
-        match (job.observe(), self.during_read) {
-            (Some(job), Some(_)) if job.uses_copy() && self.random.chance(1, 200) => job.failed().into(),
-            (_, Some(step)) if self.random.chance(1, 30) && !may_lock => self.run_slowly(id, job, step),
-            _ => job.run(),
+        let Some(step) = self.during_read else { return job.run() };
+        if let Some(observed) = job.observe()
+            && observed.uses_copy()
+            && self.random.chance(1, 200)
+        {
+            return observed.failed().into();
         }
+        if self.random.chance(1, 30) && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
     }
 }

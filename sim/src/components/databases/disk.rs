@@ -206,7 +206,8 @@ impl FileBytes for OpenFile {
         let file = &mut state.file(&self.name)?.bytes;
         file.resize(to_usize(offset), 0);
         file.extend_from_slice(bytes);
-        file[to_usize(offset)] ^= u8::from(corrupts);
+        let flipped_bits = if corrupts { 0b1 } else { 0 };
+        file[to_usize(offset)] ^= flipped_bits;
         Ok(())
     }
 

@@ -59,10 +59,12 @@ pub(super) fn step(cluster: &mut Cluster) {
         .iter()
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
-    let id = fetching
-        .or(cluster.reader)
-        .filter(|_| cluster.random.chance(3, 4))
-        .unwrap_or(*pick(&mut cluster.random, &three_nodes()));
+    let preferred = match fetching.or(cluster.reader) {
+        Some(id) if cluster.random.chance(3, 4) => Some(id),
+        _ => None,
+    };
+    let any_node = *pick(&mut cluster.random, &three_nodes());
+    let id = preferred.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     let is_calm = fetching.is_none() && cluster.random.chance(1, 3);
@@ -118,7 +120,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::LimitSpace => {
             let free_max = *pick(random, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
-            // Another user of the disk takes the space of the ballast, too.
+            // Another user of the disk takes the reserved space, too.
             disk.files.remove("state.reserve");
             disk.capacity = Some(disk.used() + below(random, free_max));
             host.may_lack_state = true;
@@ -128,13 +130,14 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::DamageSpool => {
             let mut disk = host.disk.state();
             // Only rows are checked again while they are installed.
-            match disk.files.get_mut(SPOOL).filter(|_| host.method == CopyMethod::Rows) {
-                Some(file) => {
-                    let intact = below(random, file.bytes.len() + 1);
-                    file.bytes[intact..].fill(*pick(random, &[0, 0xff]));
-                    host.may_lack_state = true;
-                }
-                None => disk.corrupts = true,
+            if host.method == CopyMethod::Rows
+                && let Some(file) = disk.files.get_mut(SPOOL)
+            {
+                let intact = below(random, file.bytes.len() + 1);
+                file.bytes[intact..].fill(*pick(random, &[0, 0xff]));
+                host.may_lack_state = true;
+            } else {
+                disk.corrupts = true;
             }
         }
         Step::DamageDatabase => damage_first_node(cluster),
@@ -178,11 +181,15 @@ fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
     match random.below(8) {
         0 => {
             tables.journal.clear();
-            refusal = (!tables.rows.0.is_empty()).then_some(DatabaseError::NotEmpty);
+            if !tables.rows.0.is_empty() {
+                refusal = Some(DatabaseError::NotEmpty);
+            }
         }
         1 => {
-            tables.journal.insert(STAMP, [&[9][..], &xxh3_64(&[9]).to_le_bytes()].concat().into());
-            refusal = Some(DatabaseError::Format(9));
+            let unknown_format = 9;
+            let checksum = xxh3_64(&[unknown_format]).to_le_bytes();
+            tables.journal.insert(STAMP, [&[unknown_format][..], &checksum].concat().into());
+            refusal = Some(DatabaseError::Format(unknown_format));
         }
         2 => tables = foreign(host, random),
         3 | 4 => {

@@ -1,8 +1,8 @@
-//! Simulates three nodes with a state on disk, whose transfers take many pieces.
+//! Simulates three nodes with a state on disk, whose transfers take many chunks.
 //!
 //! See `docs/develop/on-disk-state.md`.
 //!
-//! Transfers meet power losses, scarce space, damaged files, lost or stale pieces, upgrades and slow readers. At any moment,
+//! Transfers meet power losses, scarce space, damaged files, lost or stale chunks, upgrades and slow readers. At any moment,
 //! an operator may try a forced recovery, a restore or an import on a copy of a host.
 //!
 //! The rows carry their own checksum and a hash chain over their changes. Each answer must come from whole rows at its index.

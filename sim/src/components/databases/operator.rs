@@ -137,7 +137,10 @@ fn restore(host: &mut Host, backup: &[u8], random: &mut Stream) {
         if is_queried { restore_during_query(&first, backup) } else { try_restore(&first, backup) };
     host.disk = host.disk.after_crash(true);
     host.disk.state().capacity = None;
-    host.log = restored.or_else(|_| try_restore(host, backup)).expect("a restore without faults succeeds");
+    host.log = match restored {
+        Ok(log) => log,
+        Err(_) => try_restore(host, backup).expect("a restore without faults succeeds"),
+    };
 }
 
 fn try_restore(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
@@ -225,7 +228,9 @@ fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, random: &mut 
                     inputs.push_back(Input::SnapshotSaved);
                 }
             }
-            inputs.extend(core::iter::from_fn(|| Some(node.poll_job()?.run())));
+            while let Some(job) = node.poll_job() {
+                inputs.push_back(job.run());
+            }
         }
     }
     node.state_machine().clone()

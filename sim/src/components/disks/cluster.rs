@@ -122,7 +122,9 @@ impl Cluster {
 
     /// Sends a request of an operator, and returns its reply if one comes in time.
     pub(super) fn call(&mut self, node: NodeId, request: Request) -> Option<Reply> {
-        self.processes.running.get(&node)?;
+        if !self.processes.running.contains_key(&node) {
+            return None;
+        }
         let input = self.processes.request(node, Caller::Operator, request);
         let id = self.processes.last_request;
         self.give(node, input);

@@ -26,7 +26,7 @@ const STEPS: u32 = 8;
 /// Time within which the cluster must settle after the faults, and for which nothing may move then.
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 const RESTS_FOR: Duration = Duration::from_secs(10);
-/// Time after which the controller knows of a record, and a node of the room that it has taken.
+/// Time after which the controller knows of a record, and a node of the space that it occupies.
 const KNOWN_AFTER: Duration = Duration::from_millis(2500);
 /// Number of segments that a disk needs besides its records: the reserve, the current and the next one, deleted data and Raft.
 const OVERHEAD_SEGMENTS: u64 = 10;
@@ -211,10 +211,8 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
     }
     let lacks_replicas =
         matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
-    assert!(
-        !(lacks_replicas && view.as_ref().is_some_and(has_lost_nothing)),
-        "a move blocks the writes to {partition}"
-    );
+    let is_blocked_by_move = lacks_replicas && view.as_ref().is_some_and(has_lost_nothing);
+    assert!(!is_blocked_by_move, "a move blocks the writes to {partition}");
     false
 }
 

@@ -85,14 +85,14 @@ impl Rules {
         }
     }
 
-    /// Notes a batch that is being produced.
+    /// Counts a batch that is being produced.
     pub(super) fn note_records(&mut self, id: PartitionId, bytes: u64) {
         *self.sizes.entry(id).or_default() += bytes;
         self.is_quiet = false;
         self.only_moves.clear();
     }
 
-    /// Notes whether a disk is full, which no move may cause. Returns whether that has changed.
+    /// Records whether a disk is full, which no move may cause. Returns whether that has changed.
     pub(super) fn note_disk(&mut self, node: NodeId, is_full: bool) -> bool {
         let has_changed = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
         if has_changed {

@@ -12,16 +12,16 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::topic::Partition;
-use super::{Event, FAULTS_UNTIL, Mark, Member, RESULT, World};
+use super::{AssignedReader, Event, FAULTS_UNTIL, Mark, Member, RESULT, World};
 
-/// Time that a program has for a partition that it must give up, in milliseconds.
+/// Time that an application has to finish the records of a revoked partition.
 const HAND_OVER: u64 = 1500;
-/// Interval at which a member looks at its timers and at the topic, in milliseconds.
+/// Interval at which a member polls its timers and the topic.
 const TICK: u64 = 150;
 
 impl Member {
     fn reads_any(&self) -> bool {
-        self.readers.iter().any(|(number, (token, _))| self.group.reads(*number, *token))
+        self.readers.iter().any(|(number, assigned)| self.group.reads(*number, assigned.token))
     }
 }
 
@@ -33,8 +33,8 @@ impl World {
     pub(super) fn join(&mut self) {
         let session = self.next_entry(None).index;
         let partitions = self.count();
-        let [commit_interval, hand_over_within] =
-            [self.random.between(1, 2500), HAND_OVER].map(Duration::from_millis);
+        let commit_interval = Duration::from_millis(self.random.between(1, 2500));
+        let hand_over_within = Duration::from_millis(HAND_OVER);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
         let group = Group::join(self.keys.clone(), session, settings, partitions, self.instant());
         let readers = SortedMap::new();
@@ -54,7 +54,9 @@ impl World {
 
     pub(super) fn pause(&mut self, session: LogIndex) {
         let until = self.now + self.random.below(1000);
-        self.members.entry(session).and_modify(|member| member.paused_until = until);
+        if let Some(member) = self.members.get_mut(&session) {
+            member.paused_until = until;
+        }
     }
 
     pub(super) fn on_event(&mut self, session: LogIndex, event: Event) {
@@ -70,11 +72,12 @@ impl World {
             Event::Query(query) => {
                 let changes: Changes = self.query(&query);
                 if changes.changes.is_empty() {
-                    return self
-                        .queue
-                        .push(self.now + self.random.between(1, TICK), (session, Event::Query(query)));
+                    let retry_at = self.now + self.random.between(1, TICK);
+                    self.queue.push(retry_at, (session, Event::Query(query)));
+                    return;
                 }
-                GroupInput::Watched(self.random.chance(9, 10).then_some(changes))
+                let is_delivered = self.random.chance(9, 10);
+                GroupInput::Watched(is_delivered.then_some(changes))
             }
             Event::Read(..)
             | Event::Input(_)
@@ -97,7 +100,7 @@ impl World {
         self.later(session, Event::Input(input));
     }
 
-    /// Returns whether the member goes on.
+    /// Returns whether the member is still running.
     fn on_own_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
         let now = self.instant();
         if self.now < member.paused_until {
@@ -107,14 +110,17 @@ impl World {
         match event {
             Event::Input(input) => member.group.handle(now, input),
             Event::Read(number, token) => {
-                if let Some((_, reader)) = member.readers.get_mut(&number).filter(|(own, _)| *own == token) {
-                    self.read(session, number, token, reader);
+                if let Some(assigned) = member.readers.get_mut(&number)
+                    && assigned.token == token
+                {
+                    self.read(session, number, token, &mut assigned.reader);
                 }
             }
             Event::Worked(records) => self.finish(member, records),
             Event::Leave => member.is_leaving = true,
             Event::Tick => {
-                if core::mem::replace(&mut member.partitions, self.count()) != self.count() {
+                if member.partitions != self.count() {
+                    member.partitions = self.count();
                     member.group.handle(now, GroupInput::Partitions(member.partitions));
                 }
                 if member.group.deadline().is_some_and(|deadline| deadline <= now) {
@@ -125,12 +131,14 @@ impl World {
             Event::Expired => return false,
             Event::Query(_) | Event::Transact(_) | Event::Expire => unreachable!("these reach the map"),
         }
-        self.drain(session, member) && {
-            self.work(session, member);
-            self.drain(session, member)
+        if !self.drain(session, member) {
+            return false;
         }
+        self.work(session, member);
+        self.drain(session, member)
     }
 
+    /// Carries out the outputs of a member. Returns whether it is still running.
     fn drain(&mut self, session: LogIndex, member: &mut Member) -> bool {
         while let Some(output) = member.group.poll() {
             match output {
@@ -140,14 +148,12 @@ impl World {
                 }
                 GroupOutput::Transact(transaction) => self.later(session, Event::Transact(transaction)),
                 GroupOutput::Start { number, token, position } => {
-                    member.readers.insert(
-                        number,
-                        (token, position.map_or(Reader::new(StartAt::Earliest), Reader::resume)),
-                    );
+                    let reader = position.map_or(Reader::new(StartAt::Earliest), Reader::resume);
+                    member.readers.insert(number, AssignedReader { token, reader });
                     self.later(session, Event::Read(number, token));
                 }
                 GroupOutput::Continue(number) => {
-                    self.later(session, Event::Read(number, member.readers[&number].0))
+                    self.later(session, Event::Read(number, member.readers[&number].token))
                 }
                 GroupOutput::Stop(number) => drop(member.readers.remove(&number)),
                 GroupOutput::Committed(_) => {
@@ -168,7 +174,7 @@ impl World {
         true
     }
 
-    /// Lets an idle program take its next records, or leave.
+    /// Lets an idle application take its next records, or leave.
     fn work(&mut self, session: LogIndex, member: &mut Member) {
         if member.is_working {
             return;
@@ -191,7 +197,7 @@ impl World {
 
     fn finish(&mut self, member: &mut Member, worked: GroupRecords) {
         let number = worked.position.partition().number;
-        let has_reader = member.readers.get(&number).is_some_and(|(token, _)| *token == worked.token);
+        let has_reader = member.readers.get(&number).is_some_and(|assigned| assigned.token == worked.token);
         assert_eq!(
             member.group.reads(number, worked.token),
             has_reader,
@@ -211,10 +217,8 @@ impl World {
                 .handle(self.instant(), GroupInput::Commit(Transaction { then, ..Transaction::new() }));
         } else {
             for value in values {
-                assert!(
-                    self.done.insert(value.clone()) || self.has_failures,
-                    "record {value:?} came twice without a failure"
-                );
+                let is_new = self.done.insert(value.clone());
+                assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
             }
         }
         member.is_working = false;
@@ -235,8 +239,9 @@ impl World {
                 );
             }
             Some((ReaderStep::Records(_), _)) | None => {
-                let waits = self.random.between(1, if self.now < FAULTS_UNTIL { 200 } else { 3000 });
-                return self.queue.push(self.now + waits, (session, Event::Read(number, token)));
+                let delay_max = if self.now < FAULTS_UNTIL { 200 } else { 3000 };
+                let delay = self.random.between(1, delay_max);
+                return self.queue.push(self.now + delay, (session, Event::Read(number, token)));
             }
             Some((ReaderStep::Again, _)) => {}
             Some((ReaderStep::Refused(error), _)) => {

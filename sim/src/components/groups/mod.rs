@@ -3,7 +3,7 @@
 //! The members run the production `Group` and `Reader` machines and the production key-value store. The cluster is a
 //! model, so a seed takes milliseconds. Members join, leave, crash, pause and lose their sessions. Leaders change,
 //! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. One
-//! seed in three has no failures, and in one of five the applications process their records in pieces.
+//! seed in three has no failures, and in one of five the applications process their records in chunks.
 //!
 //! | Invariant | Applies |
 //! |---|---|
@@ -40,7 +40,7 @@ use crate::kit::runtime::panics::caught;
 /// Duration of the faults, and of the whole run, in milliseconds.
 const FAULTS_UNTIL: u64 = 6000;
 const END: u64 = 30_000;
-/// Prefix of the key that a program writes for each record.
+/// Prefix of the key that an application writes for each record.
 const RESULT: &[u8] = b"result/";
 
 marks! {
@@ -87,7 +87,7 @@ struct World {
     random: Stream,
     narrates: bool,
     has_failures: bool,
-    /// Whether programs commit a result with each record.
+    /// Whether applications commit a result with each record.
     commits_results: bool,
     works_in_pieces: bool,
     /// Events of members, by their sessions.
@@ -99,7 +99,7 @@ struct World {
     topic: TopicId,
     partitions: SortedMap<u32, Partition>,
     members: SortedMap<LogIndex, Member>,
-    /// Records that programs have finished, or whose results were committed.
+    /// Records that applications have finished, or whose results were committed.
     done: BTreeSet<Bytes>,
     may_repeat: BTreeSet<Bytes>,
     marks: Counts,
@@ -107,12 +107,18 @@ struct World {
 
 struct Member {
     group: Group,
-    /// Token and reader of each partition.
-    readers: SortedMap<u32, (LogIndex, Reader)>,
+    readers: SortedMap<u32, AssignedReader>,
+    /// Number of partitions that it knows the topic to have.
     partitions: u32,
     is_working: bool,
     is_leaving: bool,
     paused_until: u64,
+}
+
+/// The reader of a partition, and the fencing token of that assignment.
+struct AssignedReader {
+    token: LogIndex,
+    reader: Reader,
 }
 
 #[derive(Clone, Debug)]
@@ -124,7 +130,7 @@ enum Event {
     /// A reader, with its token, sends its next request.
     Read(u32, LogIndex),
     Input(GroupInput),
-    /// The program has processed these records.
+    /// The application has processed these records.
     Worked(GroupRecords),
     /// The member learns that its session has ended.
     Expired,
@@ -175,7 +181,9 @@ impl World {
         let number = u32::try_from(self.random.below(count.into())).unwrap_or_default();
         let session = self.members.keys().nth(to_usize(self.random.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
-        match (self.random.below(if self.has_failures { 200 } else { 180 }), session) {
+        // The rolls from 180 on are failures.
+        let roll = self.random.below(if self.has_failures { 200 } else { 180 });
+        match (roll, session) {
             (0..8, None) => self.join(),
             (0..6, Some(session)) => self.later(session, Event::Leave),
             (8, _) => drop(self.partitions.insert(count, Partition::default())),
@@ -208,7 +216,7 @@ impl World {
         self.marks.add(mark, 1);
     }
 
-    /// Schedules an event after the time of a message.
+    /// Schedules an event after a random network delay.
     fn later(&mut self, session: LogIndex, event: Event) {
         let longest = if self.now < FAULTS_UNTIL && self.random.chance(1, 8) { 300 } else { 5 };
         self.queue.push(self.now + self.random.between(1, longest), (session, event));

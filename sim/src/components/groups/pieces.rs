@@ -1,4 +1,4 @@
-//! An application that finishes or commits its records in pieces, and does not always wait for a commit.
+//! An application that finishes or commits its records in chunks, and does not always wait for a commit.
 
 use rivven_cluster::client::{GroupInput, GroupRecords};
 use rivven_cluster::kv::{OPERATIONS_MAX, Operation, Test, Transaction};
@@ -20,10 +20,8 @@ impl World {
         let values = worked.records[..count].iter().map(|consumed| consumed.record.value.clone());
         if self.random.chance(1, 2) {
             for value in values {
-                assert!(
-                    self.done.insert(value.clone()) || self.has_failures,
-                    "record {value:?} came twice without a failure"
-                );
+                let is_new = self.done.insert(value.clone());
+                assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
                 if self.has_failures {
                     self.may_repeat.insert(value);
                 }

@@ -36,16 +36,23 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         *pick(draws, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
     let has_root = draws.chance(1, 2);
     let bundled_key = draws.chance(1, 2).then(|| signer.key().serialize_pem());
-    let trusted = [signer, &earlier].into_iter().chain(has_root.then_some(&root));
-    save(draws, &path("ca.pem"), trusted.map(Certificate::pem).chain(bundled_key).collect());
+    let mut trusted = vec![signer.pem(), earlier.pem()];
+    if has_root {
+        trusted.push(root.pem());
+    }
+    trusted.extend(bundled_key);
+    save(draws, &path("ca.pem"), trusted);
     assert!(!Authority::exists(directory.path()), "a CA needs its key");
     save(draws, &path("ca.key"), vec![signer.key().serialize_pem()]);
     let found = Authority::read(directory.path()).map(|authority| authority.has_root());
     assert_eq!(found.ok(), is_authority.then_some(has_root), "wrong verdict on the chain of a CA");
 
     save(draws, &path("ca.pem"), vec![root.pem()]);
-    let chain = [&leaf, &intermediate, &earlier].into_iter().chain(has_root.then_some(&root));
-    save(draws, &path("own.pem"), chain.map(Certificate::pem).collect());
+    let mut chain = vec![leaf.pem(), intermediate.pem(), earlier.pem()];
+    if has_root {
+        chain.push(root.pem());
+    }
+    save(draws, &path("own.pem"), chain);
     save(draws, &path("own.key"), vec![leaf.key().serialize_pem()]);
     let read = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
         .map_err(|error| error.to_string());

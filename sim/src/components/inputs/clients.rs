@@ -115,5 +115,6 @@ async fn change_access(draws: &mut Stream, operator: &Client, client: &Client) {
     let prefix = *pick(draws, &["", "other/"]);
     let groups =
         GroupPositions::list(&client.with_prefix(prefix)).await.expect("any client lists its groups");
-    assert_eq!(groups.len(), usize::from(resource == Resource::Group && prefix.is_empty()), "{groups:?}");
+    let sees_group = resource == Resource::Group && prefix.is_empty();
+    assert_eq!(groups.len(), usize::from(sees_group), "{groups:?}");
 }

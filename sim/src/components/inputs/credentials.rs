@@ -19,7 +19,8 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     let path = |name: &str| directory.path().join(name);
     let text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(draws, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
-    let [old, latest] = [1, 2].map(|certificate| credentials(Holder { principal, certificate }, 0));
+    let old = credentials(Holder { principal, certificate: 1 }, 0);
+    let latest = credentials(Holder { principal, certificate: 2 }, 0);
     assert!(!Authority::exists(directory.path()));
     authority(0).write(directory.path()).expect("a writable directory");
     assert!(Authority::exists(directory.path()));
@@ -28,7 +29,8 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     // The sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
     let has_old = draws.chance(1, 2);
-    for holder in [latest.clone()].into_iter().chain(has_old.then(|| old.clone())) {
+    let holders = if has_old { vec![&latest, &old] } else { vec![&latest] };
+    for holder in holders {
         // An earlier key passes its mode on, but an empty file does not make a key public.
         let (earlier, mode) = *pick(draws, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
         fs::write(path("own.key"), earlier).expect("a writable directory");

@@ -57,23 +57,28 @@ pub(super) fn draw_grant(draws: &mut Stream) -> Grant {
     let access = *pick(draws, &[Access::Read, Access::Write]);
     let resource = *pick(draws, &[Resource::Key, Resource::Key, Resource::Lock, Resource::Group]);
     match draws.below(3) {
-        0 => Grant::exact(access, resource, pick(draws, &KEYS).0),
-        1 => Grant::new(access, resource, pick(draws, &KEYS).0),
+        0 => Grant::exact(access, resource, random_key(draws)),
+        1 => Grant::new(access, resource, random_key(draws)),
         _ => Grant::new(access, resource, *pick(draws, &["", "a", "r"])),
     }
 }
 
+fn random_key(draws: &mut Stream) -> &'static str {
+    let (key, _) = *pick(draws, &KEYS);
+    key
+}
+
 /// Draws a range and checks which keys it contains. Also returns its start.
 fn draw_range(draws: &mut Stream) -> (&'static str, Range) {
-    let start = pick(draws, &KEYS).0;
-    let end = pick(draws, &KEYS).0;
+    let start = random_key(draws);
+    let end = random_key(draws);
     let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match draws.below(4) {
         0 => (start, Range::key(start), &|key| key == start),
         1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
         2 => (start, Range::between(start, end), &|key| start <= key && key < end),
         _ => ("", Range::all(), &|_| true),
     };
-    let from = if draws.chance(1, 3) { pick(draws, &KEYS).0 } else { "" };
+    let from = if draws.chance(1, 3) { random_key(draws) } else { "" };
     let range = range.starting_at(from.into());
     for (key, _) in KEYS {
         assert_eq!(range.contains(key.as_bytes()), contains(key) && key >= from, "{key} in {range:?}");

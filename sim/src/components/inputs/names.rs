@@ -86,10 +86,9 @@ fn is_principal(text: &str) -> bool {
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_unambiguous = matches!(host.as_bytes(), [b'[', .., b']']) || !host.contains(':');
-    is_unambiguous
-        && host.len() < 256
-        && host.split_whitespace().eq([host])
-        && port.parse::<NonZeroU16>().is_ok()
+    let is_one_word = host.split_whitespace().eq([host]);
+    let is_valid_host = is_unambiguous && is_one_word && host.len() < 256;
+    is_valid_host && port.parse::<NonZeroU16>().is_ok()
 }
 
 fn consists_of(text: &str, alphabet: &str) -> bool {

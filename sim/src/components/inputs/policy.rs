@@ -17,6 +17,9 @@ use crate::kit::runtime::choice::pick;
 
 const CLIENTS_MAX: usize = 1024;
 const REVOCATIONS_MAX: usize = 16_384;
+/// Maximum number of grants of one client.
+const GRANTS_MAX: usize = 64;
+const PREFIX_BYTES_MAX: usize = 128;
 
 pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     let client = |number| format!("{number}.client").parse().expect("a principal");
@@ -53,8 +56,8 @@ fn draw_change(draws: &mut Stream) -> Change {
     let principal = pick(draws, &names).parse().expect("a principal");
     let grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
     let grants = match draws.below(12) {
-        0 => (0..*pick(draws, &[64, 65])).map(grant).collect(),
-        1 => vec![grant(*pick(draws, &[128, 129]))],
+        0 => (0..*pick(draws, &[GRANTS_MAX, GRANTS_MAX + 1])).map(grant).collect(),
+        1 => vec![grant(*pick(draws, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
         2..=5 => vec![grant(1)],
         _ => vec![draw_grant(draws)],
     };
@@ -115,7 +118,9 @@ impl Model {
     fn admit(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
         if client.role() != Caller::Client {
             Err(PolicyError::NotAClient)
-        } else if grants.len() > 64 || grants.iter().any(|grant| grant.prefix.len() > 128) {
+        } else if grants.len() > GRANTS_MAX
+            || grants.iter().any(|grant| grant.prefix.len() > PREFIX_BYTES_MAX)
+        {
             Err(PolicyError::TooLarge)
         } else if self.clients.len() == CLIENTS_MAX && !self.clients.contains_key(client) {
             Err(PolicyError::Full)

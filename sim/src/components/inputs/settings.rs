@@ -31,10 +31,10 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         timing: Timing::LAN,
         datagram_max: *pick(draws, &[511, 512, 65_000, 65_001]),
     });
-    let is_valid = partitioning.weight > 0
-        && beat_interval == usual
-        && config.limits.proposals_max > 0
-        && config.gossip.as_ref().is_none_or(|gossip| (512..=65_000).contains(&gossip.datagram_max));
+    let is_partitioning_valid = partitioning.weight > 0 && beat_interval == usual;
+    let is_gossip_valid =
+        config.gossip.as_ref().is_none_or(|gossip| (512..=65_000).contains(&gossip.datagram_max));
+    let is_valid = is_partitioning_valid && is_gossip_valid && config.limits.proposals_max > 0;
     config.partitioning = Some(partitioning);
     assert_eq!(config.validate().is_ok(), is_valid, "validating {config:?}");
     let started =
@@ -49,13 +49,12 @@ fn check_rules(draws: &mut Stream) {
     let name = *pick(draws, &["", "shop", "store"]);
     let latest = *pick(draws, &[2, 3]);
     let version = *pick(draws, &[1, 2, 3, 4]);
+    let is_supported = name == "store" && (2..=latest).contains(&version);
     let Err(error) = Rules::new(name, 2..=latest).check(&RulesInForce::new("store", version)) else {
-        return assert!(
-            name == "store" && (2..=latest).contains(&version),
-            "{name:?} runs version {version}"
-        );
+        assert!(is_supported, "{name:?} runs version {version}");
+        return;
     };
-    assert!(name != "store" || !(2..=latest).contains(&version), "{error}");
+    assert!(!is_supported, "{error}");
     let supported = match name {
         "" => "without a name".to_owned(),
         "store" => format!(" {latest}:"),

@@ -25,7 +25,7 @@ pub(super) enum Neighbor {
     Quiet,
     /// Writes to partitions with too few in-sync replicas.
     OutOfSync,
-    /// Writes to partitions on node 2, whose disk has no room.
+    /// Writes to partitions on node 2, whose disk is full.
     Overloaded,
     /// Joins a group with a backlog in this many partitions, and never asks for records.
     Stalled(u32),
@@ -49,6 +49,7 @@ impl Case {
     /// Returns the case of a seed.
     #[must_use]
     pub fn of(seed: u64) -> Case {
+        // Each digit of the corner's number, in a mixed radix, selects the value of one dimension.
         let mut rest = to_usize(seed % CORNERS);
         let mut digit = |base| {
             let digit = rest % base;
@@ -88,8 +89,13 @@ impl Case {
     pub(super) fn records(&self) -> u64 {
         let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
         let rounds = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
-        let bytes = (self.mbits * 125 * millis).max(6_000_000).max(self.first_round() * rounds);
+        let bytes = (self.bytes_per_milli() * millis).max(6_000_000).max(self.first_round() * rounds);
         bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
+    }
+
+    /// Returns the bandwidth of the link in bytes per millisecond.
+    pub(super) fn bytes_per_milli(&self) -> u64 {
+        self.mbits * 125
     }
 
     /// Returns the bytes of one full batch of each partition.
@@ -128,6 +134,9 @@ impl fmt::Display for Case {
         if *has_diverged {
             f.write_str(", after an unclean election")?;
         }
-        neighbor.map_or(Ok(()), |neighbor| write!(f, ", neighbor {neighbor:?}"))
+        if let Some(neighbor) = neighbor {
+            write!(f, ", neighbor {neighbor:?}")?;
+        }
+        Ok(())
     }
 }

@@ -35,7 +35,7 @@ const TICK: Duration = Duration::from_millis(5);
 
 pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
-    /// A node whose disk never has room for a batch.
+    /// A node whose disk never has space for a batch.
     overloaded: Option<u8>,
     /// Number of sockets that were opened.
     sockets: u16,
@@ -44,7 +44,8 @@ pub(in crate::components) struct Cluster {
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
-    SocketAddr::new(Ipv4Addr::new(10, 0, u8::from(host >= FAR_NODE), host).into(), port)
+    let subnet = if host >= FAR_NODE { 1 } else { 0 };
+    SocketAddr::new(Ipv4Addr::new(10, 0, subnet, host).into(), port)
 }
 
 fn name(host: u8) -> PeerName {
@@ -57,7 +58,7 @@ pub(super) fn id(host: u8) -> NodeId {
 
 /// Returns the near node that leads a partition.
 fn leader_of(partition: u32) -> u8 {
-    1 + u8::from(partition % 2 == 1)
+    if partition.is_multiple_of(2) { 1 } else { 2 }
 }
 
 impl Cluster {
@@ -129,15 +130,20 @@ impl Cluster {
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_topic(&self, partitions: u32, is_replicated: bool) {
-        let replicas = |leader| [leader].into_iter().chain(is_replicated.then_some(FAR_NODE)).collect();
+        let replicas = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
         self.create(TOPIC, (0..partitions).map(leader_of).map(replicas).collect(), 1).await;
     }
 
     /// Creates a topic with a partition on each of these lists of nodes.
     pub(super) async fn create(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
-        let (recovery, retention) = Default::default();
         let replicas = u16::try_from(hosts[0].len()).expect("there are three nodes");
-        let spec = TopicSpec { name: name.to_owned(), replicas, min_in_sync, recovery, retention };
+        let spec = TopicSpec {
+            name: name.to_owned(),
+            replicas,
+            min_in_sync,
+            recovery: Default::default(),
+            retention: Default::default(),
+        };
         let assignments = hosts.into_iter().map(|hosts| hosts.into_iter().map(id).collect()).collect();
         let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         created.expect("the cluster answers").answer.expect("the topic is valid");
@@ -155,10 +161,11 @@ impl Cluster {
         let operator = self.open_client(host, Caller::Operator);
         loop {
             // The node may not be active yet.
-            if let Some(command) = partitions.with_metadata(election)
-                && operator.propose_metadata(command).await.is_ok_and(|it| it.answer.is_ok())
-            {
-                return;
+            if let Some(command) = partitions.with_metadata(election) {
+                let result = operator.propose_metadata(command).await;
+                if result.is_ok_and(|it| it.answer.is_ok()) {
+                    return;
+                }
             }
             sleep(TICK * 20).await;
         }
@@ -212,7 +219,9 @@ pub(in crate::components) async fn manager(client: Client) -> Arc<PartitionManag
 /// Panics when one of these tasks does, and never returns.
 pub(super) async fn pass_on_panics(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
-        ended.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()));
+        if let Err(error) = ended {
+            std::panic::resume_unwind(error.into_panic());
+        }
     }
     core::future::pending().await
 }

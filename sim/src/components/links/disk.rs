@@ -19,7 +19,13 @@ const LATENCY: Duration = Duration::from_millis(2);
 
 /// The content of a disk, which outlasts the processes of its node.
 #[derive(Clone, Default)]
-pub(super) struct Medium(Arc<Mutex<(Durable, Logs<Bytes>)>>);
+pub(super) struct Medium(Arc<Mutex<Content>>);
+
+#[derive(Default)]
+struct Content {
+    durable: Durable,
+    logs: Logs<Bytes>,
+}
 
 /// The disk of one process.
 pub(super) struct MemoryDisk {
@@ -29,7 +35,8 @@ pub(super) struct MemoryDisk {
 
 impl Medium {
     pub(super) fn open(&self) -> (MemoryDisk, Durable) {
-        (MemoryDisk { medium: self.clone(), under_way: VecDeque::new() }, lock(&self.0).0.clone())
+        let disk = MemoryDisk { medium: self.clone(), under_way: VecDeque::new() };
+        (disk, lock(&self.0).durable.clone())
     }
 
     /// Returns the number of records in all logs.
@@ -43,8 +50,8 @@ impl Medium {
     }
 
     fn lengths(&self) -> SortedMap<PartitionId, u64> {
-        let (_, logs) = &*lock(&self.0);
-        let of_records = logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
+        let content = lock(&self.0);
+        let of_records = content.logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
         of_records.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
     }
 }
@@ -58,7 +65,7 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     fn submit(&mut self, batch: WriteBatch) {
         {
-            let (durable, logs) = &mut *lock(&self.medium.0);
+            let Content { durable, logs } = &mut *lock(&self.medium.0);
             durable.apply(&batch);
             for change in &batch.logs {
                 logs.apply(change);
@@ -68,7 +75,7 @@ impl Disk for MemoryDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        let batches = lock(&self.medium.0).1.read(&read);
+        let batches = lock(&self.medium.0).logs.read(&read);
         self.complete(Completion::Read(id, Ok(batches)));
     }
 
@@ -84,6 +91,7 @@ impl Disk for MemoryDisk {
     async fn completed(&mut self) -> Completion {
         let Some((due, _)) = self.under_way.front() else { return core::future::pending().await };
         sleep_until(*due).await;
-        self.under_way.pop_front().expect("it was the first").1
+        let (_, completion) = self.under_way.pop_front().expect("it was the first");
+        completion
     }
 }

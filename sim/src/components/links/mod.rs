@@ -59,6 +59,9 @@ const DIVERGED_RECORDS: u64 = 20;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Upper bound of [`Measured::sent`].
+const SENT_PERCENT_MAX: u64 = 120;
+
 /// What a transfer has achieved.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Measured {
@@ -85,14 +88,17 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
     let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
     let (holds, result) = match measured {
-        Ok(Ok(measured)) => (measured.used >= case.used_min() && measured.sent <= 120, measured.to_string()),
+        Ok(Ok(measured)) => {
+            (measured.used >= case.used_min() && measured.sent <= SENT_PERCENT_MAX, measured.to_string())
+        }
         Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
         Err(panic) => (false, panic),
     };
     if narrates {
         println!("{case}: {result}");
     }
-    Outcome { violation: (!holds).then(|| format!("{case}: {result}")), ..Outcome::default() }
+    let violation = if holds { None } else { Some(format!("{case}: {result}")) };
+    Outcome { violation, ..Outcome::default() }
 }
 
 async fn run(case: Case, seed: Seed) -> Measured {
@@ -179,7 +185,8 @@ async fn stall_commits(cluster: &mut Cluster) {
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the previous check may still be on their way.
     let mut before = 0;
-    while core::mem::replace(&mut before, cluster.records(1)) != before {
+    while cluster.records(1) != before {
+        before = cluster.records(1);
         sleep(Duration::from_secs(1)).await;
     }
     cluster.kill(FAR_NODE);

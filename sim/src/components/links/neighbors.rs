@@ -15,8 +15,10 @@ use super::case::{Case, Neighbor};
 use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, manager};
 use super::quiet;
 
-/// Partitions of a topic that accepts no records, and the bytes that wait for each.
-const SICK: (u32, usize) = (16, 200_000);
+/// Number of partitions of a topic that accepts no records.
+const BLOCKED_PARTITIONS: u32 = 16;
+/// Bytes that wait for each of them.
+const BLOCKED_BYTES: usize = 200_000;
 /// Bytes of the backlog of a group.
 const BACKLOG_BYTES: u32 = 80_000_000;
 /// The memory of a manager for records that the application has not taken, as `PartitionManager` documents.
@@ -29,16 +31,16 @@ impl Neighbor {
         match self {
             Neighbor::Quiet => cluster.create(NEIGHBOR_TOPIC, on(2, &[1]), 1).await,
             Neighbor::OutOfSync => {
-                cluster.create(NEIGHBOR_TOPIC, on(SICK.0, &[1, FAR_NODE]), 2).await;
+                cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[1, FAR_NODE]), 2).await;
                 cluster.stop(FAR_NODE).await;
                 // By then, the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
-            Neighbor::Overloaded => cluster.create(NEIGHBOR_TOPIC, on(SICK.0, &[2]), 1).await,
+            Neighbor::Overloaded => cluster.create(NEIGHBOR_TOPIC, on(BLOCKED_PARTITIONS, &[2]), 1).await,
             Neighbor::Stalled(count) => {
                 cluster.create(NEIGHBOR_TOPIC, on(count, &[1]), 1).await;
-                let backlog = (count, to_usize(BACKLOG_BYTES / count));
-                write_to_each(manager(cluster.near_client()).await, backlog).join_all().await;
+                let bytes = to_usize(BACKLOG_BYTES / count);
+                write_to_each(manager(cluster.near_client()).await, count, bytes).join_all().await;
             }
         }
     }
@@ -54,7 +56,7 @@ impl Neighbor {
         match self {
             Neighbor::Quiet => quiet::start(cluster, partitions, case).await,
             Neighbor::OutOfSync | Neighbor::Overloaded => {
-                let writers = write_to_each(partitions, SICK);
+                let writers = write_to_each(partitions, BLOCKED_PARTITIONS, BLOCKED_BYTES);
                 sleep(case.time_of(8_000_000) + case.round_trip * 20).await;
                 writers
             }
@@ -81,8 +83,8 @@ impl Neighbor {
     }
 }
 
-/// Writes one record of some bytes to each of some partitions, however long that takes.
-fn write_to_each(partitions: Arc<PartitionManager>, (count, bytes): (u32, usize)) -> JoinSet<()> {
+/// Writes one record of `bytes` to each of `count` partitions, however long that takes.
+fn write_to_each(partitions: Arc<PartitionManager>, count: u32, bytes: usize) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partitions, NEIGHBOR_TOPIC, settings));
     let value = Bytes::from(vec![7; bytes]);

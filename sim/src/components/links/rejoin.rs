@@ -31,7 +31,7 @@ pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream
         sleep(INTERVAL).await;
     }
     cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
-    let value = Bytes::from(vec![7; to_usize((case.mbits * 125) >> (3 * random.below(3)))]);
+    let value = Bytes::from(vec![7; to_usize(case.bytes_per_milli() >> (3 * random.below(3)))]);
     let retention = random.chance(1, 2).then(|| Duration::from_millis(1 << random.below(11)));
     cluster.stop(FAR_NODE).await;
     wait_for_isr(&partitions, 1).await;
@@ -49,8 +49,10 @@ pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream
 }
 
 async fn wait_for_isr(partitions: &PartitionManager, size: usize) {
-    let isr_size =
-        |metadata: &Metadata| Some(metadata.topic_named(NEIGHBOR_TOPIC)?.1.partitions[0].in_sync.len());
+    let isr_size = |metadata: &Metadata| {
+        let (_, topic) = metadata.topic_named(NEIGHBOR_TOPIC)?;
+        Some(topic.partitions[0].in_sync.len())
+    };
     while partitions.with_metadata(isr_size) != Some(size) {
         sleep(INTERVAL).await;
     }
@@ -66,7 +68,9 @@ async fn write_steadily(partitions: Arc<PartitionManager>, value: Bytes, retenti
         let mut consumer = Consumer::new(Arc::clone(&partitions), NEIGHBOR_TOPIC, 0, StartAt::Earliest);
         calls.spawn(async move {
             let written = producer.send(record).await.expect("a record is written while a follower joins");
-            if let Some((retention, offset)) = retention.zip(written.offset) {
+            if let Some(retention) = retention
+                && let Some(offset) = written.offset
+            {
                 sleep(retention).await;
                 consumer
                     .delete_before(offset.plus(1))

@@ -83,7 +83,9 @@ impl Keys {
 
     /// Draws the index of a recent write since the history began.
     fn draw_index(&self, draws: &mut Stream) -> Option<LogIndex> {
-        Some(self.model.changes.iter().nth_back(below(draws, 10))?.at.max(self.model.first?.at))
+        let recent = self.model.changes.iter().nth_back(below(draws, 10))?;
+        let first = self.model.first?;
+        Some(recent.at.max(first.at))
     }
 
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
@@ -103,12 +105,14 @@ impl Keys {
         }
         let expected = self.model.transact(applied, transaction);
         assert_eq!(result.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
-        let (Ok(done), Ok(mut expected)) = (result, expected) else { return };
+        let Ok(done) = result else { return };
+        let Ok(mut expected) = expected else { return };
         for ((operation, found), expected) in
             operations.iter().zip(&done.outcomes).zip(&mut expected.outcomes)
         {
-            if let (Operation::Scan(scan @ Scan { at: Some(at), .. }), Outcome::Scanned(page)) =
-                (operation, found)
+            if let Operation::Scan(scan) = operation
+                && let Some(at) = &scan.at
+                && let Outcome::Scanned(page) = found
             {
                 if context.feature_level >= EXACT_SCANS || *at >= self.last_end {
                     self.check_page(scan, page);
@@ -215,7 +219,7 @@ impl Keys {
     }
 }
 
-/// Checks that a node with a full disk refuses every transaction that stores a lasting key, or a large ephemeral one.
+/// Checks that a node with a full disk refuses every transaction that stores a persistent key, or a large ephemeral one.
 pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
     let Ok(Transaction { then, .. }) = codec::decode(&command[1..]) else { return };
     let grows = then

@@ -56,8 +56,11 @@ impl Session {
         };
         assert!(is_live, "{used:?} was served after the end of the session");
         self.expires = now.after(self.lifetime);
-        if let (Some(owner), Some(stamp)) = (self.owner, used.stamp) {
-            let is_shared = !stamp.is_restricted && owner.caller.name().or(stamp.caller.name()).is_none();
+        if let Some(owner) = self.owner
+            && let Some(stamp) = used.stamp
+        {
+            let are_unnamed = owner.caller.name().is_none() && stamp.caller.name().is_none();
+            let is_shared = !stamp.is_restricted && are_unnamed;
             assert!(
                 owner.caller == stamp.caller || is_shared,
                 "{used:?} was served in the session of {owner:?}"
@@ -71,7 +74,8 @@ impl Session {
         }
         self.next = self.next.max(number + 1);
         if *is_new {
-            assert!(self.answers.insert(number, answer.clone()).is_none(), "{used:?} was applied twice");
+            let previous = self.answers.insert(number, answer.clone());
+            assert!(previous.is_none(), "{used:?} was applied twice");
             return;
         }
         assert!(self.answers.get(&number) == Some(answer), "{used:?} got another answer than before");

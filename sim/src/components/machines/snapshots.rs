@@ -20,6 +20,7 @@ struct Sample {
     flaw: Flaw,
     set: Vec<u64>,
     span: core::ops::Range<u64>,
+    /// CBOR cannot distinguish `Some(None)` from `None`.
     nested: Option<Option<u64>>,
 }
 
@@ -49,12 +50,14 @@ impl Replicated for Sample {
 
     fn save(&self, version: u16) -> Vec<u8> {
         let mut bytes = Sample::snapshot_format(version).encode(self);
-        bytes.extend((version == CUSTOM).then_some(0));
+        if version == CUSTOM {
+            bytes.push(0);
+        }
         bytes
     }
 
     fn load(version: u16, bytes: &[u8]) -> Result<Sample, RestoreError> {
-        let bytes = &bytes[..bytes.len() - usize::from(version == CUSTOM)];
+        let bytes = if version == CUSTOM { &bytes[..bytes.len() - 1] } else { bytes };
         let mut sample: Sample = Sample::snapshot_format(version).decode(bytes)?;
         match sample.flaw {
             Flaw::None => {}

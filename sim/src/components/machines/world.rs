@@ -55,7 +55,9 @@ pub(super) struct World {
     map_since: u16,
     machine_since: u16,
     empty: Replica,
+    /// The replica that only applies entries.
     steady: Replica,
+    /// The replica that is restored from its snapshot at random points.
     restored: Replica,
     keys: Keys,
     total: Total,
@@ -222,8 +224,8 @@ impl World {
     fn use_session(&mut self) {
         let Some(id) = self.draw_session() else { return self.open() };
         let Session { owner, next, .. } = self.sessions[&id];
-        let stamp =
-            if self.draws.chance(if owner.is_none() { 3 } else { 1 }, 4) { self.draw_stamp() } else { owner };
+        let other_callers_in_four = if owner.is_none() { 3 } else { 1 };
+        let stamp = if self.draws.chance(other_callers_in_four, 4) { self.draw_stamp() } else { owner };
         let has_command = self.steady.level() < LEASES || self.draws.chance(4, 5);
         let number = match self.draws.below(4) {
             0 if !has_command => Ticket::END,
@@ -321,14 +323,14 @@ impl World {
         let sessions =
             self.sessions.iter().filter(|(_, it)| !needs_live || (!it.is_ended && self.time < it.expires));
         let recent: Vec<LogIndex> = sessions.rev().take(3).map(|(id, _)| *id).collect();
-        (!recent.is_empty()).then(|| *pick(&mut self.draws, &recent))
+        if recent.is_empty() { None } else { Some(*pick(&mut self.draws, &recent)) }
     }
 
     fn draw_stamp(&mut self) -> Option<Stamp> {
         let name = *pick(&mut self.draws, &["a.client", "b.client", "c.operator", "client", "operator"]);
         let stamp =
             Stamp { caller: name.parse().expect("a principal"), is_restricted: name.ends_with(".client") };
-        (self.steady.level() >= ACCESS_CONTROL && self.draws.chance(2, 3)).then_some(stamp)
+        if self.steady.level() >= ACCESS_CONTROL && self.draws.chance(2, 3) { Some(stamp) } else { None }
     }
 
     fn draw_command(&mut self) -> Bytes {

@@ -35,14 +35,18 @@ pub(super) fn command(draws: &mut Stream, metadata: &Metadata, index: LogIndex) 
 fn registration(draws: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
     let record = metadata.node(node);
     let (token, boot) = record.map_or((1, 1), |record| (record.token.value(), record.boot.value()));
+    let epoch = record.map(|record| record.epoch);
+    let known = if epoch.is_some() && !draws.chance(1, 8) { epoch } else { None };
+    let ended = if epoch.is_some() && draws.chance(1, 4) { epoch } else { None };
     Registration {
-        known: record.map(|record| record.epoch).filter(|_| !draws.chance(1, 8)),
-        ended: record.map(|record| record.epoch).filter(|_| draws.chance(1, 4)),
+        known,
+        ended,
         is_durable: !draws.chance(1, 4),
         weight: small(draws, 3),
         rack: draws.chance(1, 2).then(|| format!("rack{}", draws.below(3))),
         ..Registration::new(
             node,
+            // One registration in four is from another disk.
             Token::new(token + draws.below(4) / 3),
             BootId::new(boot.saturating_add(draws.below(2))),
             "node:1".parse().expect("a sound name"),
@@ -62,6 +66,7 @@ fn about_a_topic(draws: &mut Stream, metadata: &Metadata) -> Command {
         1 => Command::AddPartitions { topic, from: partitions, assignments: assignments(draws) },
         2 => Command::ConfigureTopic {
             topic,
+            // One version in eight is too new.
             version: record.version + small::<u32>(draws, 8) / 7,
             min_in_sync: draws.chance(1, 2).then(|| small(draws, 4)),
             recovery: draws.chance(1, 2).then(|| recovery(draws)),
@@ -100,12 +105,19 @@ fn alteration(
     record: &Partition,
 ) -> Alteration {
     let session = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
-    let leader = record.leader.filter(|_| !draws.chance(1, 8)).unwrap_or_else(|| any_node(draws));
+    let leader = match record.leader {
+        Some(leader) if !draws.chance(1, 8) => leader,
+        _ => any_node(draws),
+    };
     let mut in_sync: Vec<NodeId> = record.in_sync.clone();
     if draws.chance(1, 2) {
         in_sync.retain(|node| *node == leader || draws.chance(1, 2));
     } else {
-        in_sync.extend(record.replicas.iter().filter(|_| draws.chance(1, 2)));
+        for node in &record.replicas {
+            if draws.chance(1, 2) {
+                in_sync.push(*node);
+            }
+        }
         in_sync.sort_unstable();
         in_sync.dedup();
     }
@@ -123,23 +135,25 @@ fn alteration(
 
 fn about_plans(draws: &mut Stream, metadata: &Metadata) -> Command {
     let last = metadata.last_plan();
-    let Some(plan) = metadata.plan().and(last).filter(|_| draws.chance(1, 2)) else {
-        let changes = metadata.all_partitions().filter(|_| draws.chance(1, 2));
-        let changes: Vec<(PartitionId, Vec<NodeId>)> =
-            changes.map(|(partition, record)| (partition, record.replicas.clone())).collect();
-        let changes =
-            changes.into_iter().map(|(partition, from)| Change { partition, from, to: any_nodes(draws) });
-        return Command::SubmitPlan {
-            part: PlanPart::First { last },
-            changes: changes.collect(),
-            is_last: draws.chance(3, 4),
+    if metadata.plan().is_some()
+        && let Some(plan) = last
+        && draws.chance(1, 2)
+    {
+        return match draws.below(3) {
+            0 => Command::CancelPlan { plan },
+            1 => Command::FinishPlan { plan },
+            _ => Command::SetFeatureLevel { from: metadata.feature_level(), to: small(draws, 3) },
         };
-    };
-    match draws.below(3) {
-        0 => Command::CancelPlan { plan },
-        1 => Command::FinishPlan { plan },
-        _ => Command::SetFeatureLevel { from: metadata.feature_level(), to: small(draws, 3) },
     }
+    let mut moved = Vec::new();
+    for (partition, record) in metadata.all_partitions() {
+        if draws.chance(1, 2) {
+            moved.push((partition, record.replicas.clone()));
+        }
+    }
+    let changes =
+        moved.into_iter().map(|(partition, from)| Change { partition, from, to: any_nodes(draws) }).collect();
+    Command::SubmitPlan { part: PlanPart::First { last }, changes, is_last: draws.chance(3, 4) }
 }
 
 fn spec(draws: &mut Stream) -> TopicSpec {
@@ -207,7 +221,8 @@ pub(super) fn distort(draws: &mut Stream, metadata: &Metadata, command: &mut Com
             changes.retain(|change| !change.to.is_empty());
             *is_last = draws.chance(1, 2);
             if let Some(plan) = metadata.plan() {
-                let from = u32::try_from(plan.changes.len()).expect("a few") + u32::from(draws.chance(1, 8));
+                let submitted = u32::try_from(plan.changes.len()).expect("a few");
+                let from = if draws.chance(1, 8) { submitted + 1 } else { submitted };
                 *part = PlanPart::Further { plan: plan.id, from };
                 changes.retain(|_| draws.chance(1, 4));
             }

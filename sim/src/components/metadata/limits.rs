@@ -15,9 +15,9 @@ use super::log::Log;
 
 pub(super) fn check_settings(draws: &mut Stream) {
     let limits = Limits { per_node: small(draws, 3), total: small(draws, 3) };
-    let [beat_interval, fence_delay, silence_max] = [3, 6, 9].map(|bound| {
-        if draws.chance(1, 32) { Duration::MAX } else { Duration::from_secs(draws.below(bound)) }
-    });
+    let beat_interval = random_duration(draws, 3);
+    let fence_delay = random_duration(draws, 6);
+    let silence_max = random_duration(draws, 9);
     let settings = Settings { beat_interval, fence_delay, silence_max, limits, ..Settings::default() };
     let is_valid = [1, beat_interval.as_nanos() * 2, fence_delay.as_nanos(), silence_max.as_nanos()]
         .is_sorted()
@@ -25,12 +25,17 @@ pub(super) fn check_settings(draws: &mut Stream) {
     assert_eq!(settings.validate().is_ok(), is_valid, "{settings:?}");
 }
 
+/// Draws a number of seconds below `bound`, or rarely the longest duration.
+fn random_duration(draws: &mut Stream, bound: u64) -> Duration {
+    if draws.chance(1, 32) { Duration::MAX } else { Duration::from_secs(draws.below(bound)) }
+}
+
 /// Requests a number of partitions at or just above a limit. The assignments are empty, so no request succeeds.
 pub(super) fn check_sizes(draws: &mut Stream, log: &Log) {
     let Some((topic, record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
-    let total =
-        if draws.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX } + small::<usize>(draws, 2);
+    let limit = if draws.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
+    let total = limit + small::<usize>(draws, 2);
     let added = total - metadata.partitions();
     let from = u32::try_from(record.partitions.len()).expect("a few");
     let command = Command::AddPartitions { topic, from, assignments: vec![Vec::new(); added] };

@@ -28,7 +28,11 @@ impl Log {
         }
         if let Command::AlterPartitions(all) = command {
             let mut single = Log { metadata: before, index: self.index };
-            let each = all.iter().map(|it| single.apply(&Command::AlterPartition(it.clone())).0).collect();
+            let mut each = Vec::new();
+            for alteration in all {
+                let (single_result, _) = single.apply(&Command::AlterPartition(alteration.clone()));
+                each.push(single_result);
+            }
             assert_eq!(result, Ok(Outcome::Each(each)), "{command:?} differs from its single changes");
         }
         (result, deltas)
@@ -82,5 +86,6 @@ fn doubted_node(before: &Metadata, command: &Command) -> Option<NodeId> {
     let old = before.node(new.node)?;
     let has_crashed = new.boot != old.boot && new.ended != Some(old.epoch);
     let has_failed = new.boot != old.boot && old.reason == FenceReason::Disk;
-    (new.token != old.token || has_failed || (has_crashed && !old.is_durable)).then_some(new.node)
+    let may_have_lost_records = new.token != old.token || has_failed || (has_crashed && !old.is_durable);
+    may_have_lost_records.then_some(new.node)
 }

@@ -63,7 +63,9 @@ impl Snapshot {
     }
 
     fn is_consistent(&self) -> bool {
-        self.names == self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect()
+        let names: SortedMap<_, _> =
+            self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
+        self.names == names
             && self.topics.values().all(|topic| {
                 is_valid_spec(&topic.spec) && topic.partitions.iter().all(|record| self.allows(topic, record))
             })
@@ -78,26 +80,34 @@ impl Snapshot {
             Some(leader) => in_sync.contains(&leader),
             None => !in_sync.iter().chain(eligible).any(is_active),
         };
+        let has_valid_replicas =
+            is_replica_set(replicas) && replicas.iter().all(|node| self.nodes.contains_key(node));
+        let are_lists_sorted = lists.iter().all(|nodes| nodes.is_sorted());
+        let are_lists_disjoint_replicas =
+            replicas.iter().filter(|node| listed.contains(node)).count() == listed.len();
+        let may_have_eligible = in_sync.len() < usize::from(topic.spec.min_in_sync);
+        let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || may_have_eligible);
+        let has_valid_epoch = i64::try_from(record.epoch.value()).is_ok();
+        let has_valid_reassignment = record.reassignment.as_ref().is_none_or(|moves| {
+            let both = BTreeSet::from_iter(moves.original.iter().chain(&moves.target));
+            is_replica_set(&moves.original)
+                && is_replica_set(&moves.target)
+                && both == replicas.iter().collect()
+        });
         has_right_leader
-            && is_replica_set(replicas)
-            && replicas.iter().all(|node| self.nodes.contains_key(node))
-            && lists.iter().all(|nodes| nodes.is_sorted())
-            && replicas.iter().filter(|node| listed.contains(node)).count() == listed.len()
-            && in_sync.iter().all(is_active)
-            && (eligible.is_empty() || in_sync.len() < usize::from(topic.spec.min_in_sync))
-            && i64::try_from(record.epoch.value()).is_ok()
-            && record.reassignment.as_ref().is_none_or(|moves| {
-                let both = BTreeSet::from_iter(moves.original.iter().chain(&moves.target));
-                is_replica_set(&moves.original)
-                    && is_replica_set(&moves.target)
-                    && both == replicas.iter().collect()
-            })
+            && has_valid_replicas
+            && are_lists_sorted
+            && are_lists_disjoint_replicas
+            && has_valid_isr
+            && has_valid_epoch
+            && has_valid_reassignment
     }
 }
 
 /// Returns some of the replicas in ascending order, sometimes followed by any node.
 fn near(draws: &mut Stream, replicas: &[NodeId]) -> Vec<NodeId> {
-    let mut nodes: Vec<NodeId> = replicas.iter().copied().filter(|_| draws.chance(1, 2)).collect();
+    let mut nodes = replicas.to_vec();
+    nodes.retain(|_| draws.chance(1, 2));
     nodes.sort_unstable();
     if draws.chance(1, 4) {
         nodes.push(any_node(draws));

@@ -9,6 +9,9 @@ use rivven_cluster::partition::metadata::{
 };
 use rivven_cluster::partition::planner::Change;
 
+/// Feature level from which new replicas avoid draining nodes, and a new partition needs only a majority of active ones.
+const DRAIN_AWARE_LEVEL: u16 = 7;
+
 pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
     validity(metadata, command) == Some(true)
 }
@@ -94,7 +97,8 @@ fn can_register(metadata: &Metadata, new: &Registration) -> bool {
 fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]) -> bool {
     let is_available = |nodes: &Vec<NodeId>| {
         let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
-        let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
+        let needed =
+            if metadata.feature_level() >= DRAIN_AWARE_LEVEL { nodes.len() / 2 + 1 } else { nodes.len() };
         active >= needed && nodes.iter().all(|node| stays(metadata, *node))
     };
     !assignments.is_empty()
@@ -103,18 +107,21 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
 }
 
 fn stays(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|record| !record.is_draining || metadata.feature_level() < 7)
+    metadata
+        .node(node)
+        .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
 }
 
 fn can_alter(metadata: &Metadata, record: &Partition, change: &Alteration) -> bool {
-    record.leader == Some(change.leader)
-        && record.leader_epoch == change.leader_epoch
-        && change.in_sync.contains(&(change.leader, change.node_epoch))
-        && change.in_sync.iter().all(|(node, epoch)| {
-            record.replicas.contains(node)
-                && metadata.node(*node).is_some_and(|it| it.epoch == *epoch && it.state == NodeState::Active)
-                && (*node == change.leader || change.is_recovered || !record.is_recovering)
-        })
+    let is_from_leader = record.leader == Some(change.leader) && record.leader_epoch == change.leader_epoch;
+    let includes_leader = change.in_sync.contains(&(change.leader, change.node_epoch));
+    let may_have_followers = change.is_recovered || !record.is_recovering;
+    let are_all_admissible = change.in_sync.iter().all(|(node, epoch)| {
+        let has_active_session =
+            metadata.node(*node).is_some_and(|it| it.epoch == *epoch && it.state == NodeState::Active);
+        record.replicas.contains(node) && has_active_session && (*node == change.leader || may_have_followers)
+    });
+    is_from_leader && includes_leader && are_all_admissible
 }
 
 fn can_elect(metadata: &Metadata, record: &Partition, election: Election) -> bool {
@@ -134,19 +141,22 @@ fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[
     let mut complete = complete_replicas(record);
     complete.retain(|node| is_active(metadata, *node));
     let min_in_sync = metadata.topic(id.topic).expect("the partition exists").spec.min_in_sync;
-    is_replica_set(target)
-        && target.iter().all(|node| original.contains(node) || is_active(metadata, *node))
-        && target.iter().all(|node| record.replicas.contains(node) || stays(metadata, *node))
-        && record.keeps_everything(&staying)
-        && complete.iter().filter(|node| staying.contains(node)).count()
-            >= complete.len().min(min_in_sync.into())
+    let are_new_nodes_active =
+        target.iter().all(|node| original.contains(node) || is_active(metadata, *node));
+    let avoids_draining_nodes =
+        target.iter().all(|node| record.replicas.contains(node) || stays(metadata, *node));
+    let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
+    let complete_staying = complete.iter().filter(|node| staying.contains(node)).count();
+    let keeps_enough_copies = complete_staying >= complete.len().min(min_in_sync.into());
+    is_valid_target && record.keeps_everything(&staying) && keeps_enough_copies
 }
 
 fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
     let is_next = match part {
         PlanPart::First { last } => metadata.plan().is_none() && last == metadata.last_plan(),
         PlanPart::Further { plan, from } => metadata.plan().is_some_and(|it| {
-            it.id == plan && !it.is_complete && !it.is_cancelled && it.changes.len().try_into() == Ok(from)
+            let is_open = !it.is_complete && !it.is_cancelled;
+            it.id == plan && is_open && it.changes.len().try_into() == Ok(from)
         }),
     };
     let all = metadata.plan().into_iter().flat_map(|plan| &plan.changes).chain(changes);
@@ -156,10 +166,11 @@ fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
 }
 
 pub(super) fn is_valid_spec(spec: &TopicSpec) -> bool {
-    !["", ".", ".."].contains(&spec.name.as_str())
-        && spec.name.len() < 250
-        && spec.name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
-        && (1..=spec.replicas).contains(&spec.min_in_sync)
+    let is_reserved = ["", ".", ".."].contains(&spec.name.as_str());
+    let has_valid_letters =
+        spec.name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
+    let is_valid_name = !is_reserved && has_valid_letters && spec.name.len() < 250;
+    is_valid_name && (1..=spec.replicas).contains(&spec.min_in_sync)
 }
 
 /// Returns whether a list has at least one node, and no node twice.

@@ -109,12 +109,8 @@ impl World {
             self.controller.set_unfit(self.now, unfit);
             self.tick();
             self.deliver();
-            if self
-                .log
-                .metadata
-                .all_partitions()
-                .all(|(_, it)| it.leader != Some(unfit) || it.in_sync == [unfit])
-            {
+            let mut partitions = self.log.metadata.all_partitions();
+            if partitions.all(|(_, record)| record.leader != Some(unfit) || record.in_sync == [unfit]) {
                 return;
             }
         }
@@ -224,7 +220,8 @@ impl World {
 
     fn send_heartbeat(&mut self, registration: Registration) {
         if let Some(record) = self.log.metadata.node(registration.node)
-            && (record.token, record.boot) == (registration.token, registration.boot)
+            && record.token == registration.token
+            && record.boot == registration.boot
         {
             self.heard.insert(record.epoch, self.now);
         }
@@ -342,10 +339,11 @@ impl World {
         }
         for (id, record) in metadata.all_partitions() {
             let spec = &metadata.topic(id.topic).expect("the partition exists").spec;
-            let is_restored = record.reassignment.is_none()
-                && record.in_sync.len() >= usize::from(spec.replicas)
-                && record.leader == Some(record.replicas[0])
-                && retired.is_none_or(|node| !record.replicas.contains(&node));
+            let is_fully_replicated =
+                record.reassignment.is_none() && record.in_sync.len() >= usize::from(spec.replicas);
+            let is_evacuated = retired.is_none_or(|node| !record.replicas.contains(&node));
+            let is_restored =
+                is_fully_replicated && record.leader == Some(record.replicas[0]) && is_evacuated;
             if !is_restored && record.replicas.iter().any(|node| self.processes.contains_key(node)) {
                 return Some(format!("partition {id}: {record:?} of {spec:?}"));
             }

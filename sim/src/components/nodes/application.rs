@@ -75,7 +75,10 @@ impl StateMachine for Application {
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        let answer = self.behavior.freezes_queries.then(|| self.query_in(context, query))?;
+        if !self.behavior.freezes_queries {
+            return None;
+        }
+        let answer = self.query_in(context, query);
         Some(Frozen::new(move || answer))
     }
 

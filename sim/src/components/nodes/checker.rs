@@ -113,7 +113,8 @@ impl Checker {
         match message {
             _ if self.lies => {}
             Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
-                assert!(self.decided.insert(*call), "node {node} handles {call:?} twice");
+                let is_first = self.decided.insert(*call);
+                assert!(is_first, "node {node} handles {call:?} twice");
             }
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {
                 let length = self.snapshot_lengths.entry(parcel.at.index).or_default();
@@ -144,8 +145,11 @@ impl Checker {
         let mut applied = self.applied.lock().expect("no command panics");
         for (command, reply) in &self.outcomes {
             let indexes = applied.remove(command).unwrap_or_default();
-            let most = usize::from(!matches!(reply, Reply::Rejected(_)));
-            assert!(indexes.len() <= most, "{command:?} is applied at {indexes:?} despite {reply:?}");
+            let applications_max = if matches!(reply, Reply::Rejected(_)) { 0 } else { 1 };
+            assert!(
+                indexes.len() <= applications_max,
+                "{command:?} is applied at {indexes:?} despite {reply:?}"
+            );
             if let Reply::Done { at, .. } = reply {
                 assert!(
                     indexes.contains(&at.index),

@@ -12,7 +12,7 @@ pub(super) struct Disk {
     memory: MemoryStorage,
     /// Whether every operation fails.
     pub(super) is_failing: bool,
-    /// Whether snapshots have no room.
+    /// Whether there is no space for snapshots.
     pub(super) is_full: bool,
     /// Whether an operation has failed since the last start.
     pub(super) has_failed: bool,

@@ -81,8 +81,9 @@ pub(super) fn send(world: &mut World, node: u64) {
 
 /// Creates what most requests need: a topic with records, and the history for watches, which a transaction begins.
 pub(super) fn populate(world: &mut World, node: u64) {
+    let (creation, _) = create_topic(world, node);
     let requests = [
-        create_topic(world, node).0,
+        creation,
         world.request_of_records(node),
         world.request_of_records(node),
         Request::Propose(Proposal::Command(kv::Transaction::new().encode())),
@@ -156,7 +157,7 @@ fn watch(world: &mut World, node: u64) -> (Request, Expected) {
     (Request::QueryStale { query: watch.encode() }, Expected::Anything)
 }
 
-/// Draws an exchange whose direction may contradict its question.
+/// Draws an exchange whose direction may contradict its request.
 fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     let (partition, question) = if let Request::Ask { partition, ask, .. } = world.request_of_records(node) {
         (partition, ask)
@@ -250,7 +251,7 @@ fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
     (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
 }
 
-/// Asks whether a node has met the operator who asks, or a client that never calls.
+/// Asks whether a node has seen the operator who asks, or a client that never calls.
 fn has_seen(world: &mut World, _: u64) -> (Request, Expected) {
     let is_seen = world.draws.chance(1, 2);
     let subject = Revocation::Name(named(if is_seen { "operator" } else { "absent.client" }));

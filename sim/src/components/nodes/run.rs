@@ -13,7 +13,7 @@ use super::forgery::{self, RACK_BYTES_MAX};
 use super::marks::Mark;
 use super::requests;
 use super::settings::{NODES, STRANGER};
-use super::world::World;
+use super::world::{Packet, World};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::pick;
@@ -34,8 +34,15 @@ pub(super) struct Run<'a> {
     world: &'a mut World,
     has_faults: bool,
     outage: Option<(u64, Outage)>,
-    /// Earlier messages, each with its sender and its recipient.
-    kept: Vec<(u64, u64, Message)>,
+    /// Earlier messages, for replays.
+    kept: Vec<KeptMessage>,
+}
+
+#[derive(Clone)]
+struct KeptMessage {
+    from: u64,
+    to: u64,
+    message: Message,
 }
 
 /// The part of a node that makes no progress.
@@ -88,7 +95,10 @@ impl Run<'_> {
                 _ => Action::Flood,
             };
             let any = self.world.draws.between(1, NODES + 1);
-            let node = self.leader().filter(|_| self.world.draws.chance(1, 3)).unwrap_or(any);
+            let node = match self.leader() {
+                Some(leader) if self.world.draws.chance(1, 3) => leader,
+                _ => any,
+            };
             if self.world.checker.narrates {
                 println!("{} {action:?} at node {node}, outage {:?}", self.world.processes.now, self.outage);
             }
@@ -119,7 +129,7 @@ impl Run<'_> {
             Action::Outage => {
                 let outage =
                     *pick(&mut world.draws, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
-                self.outage = world.draws.chance(2, 3).then_some((node, outage));
+                self.outage = if world.draws.chance(2, 3) { Some((node, outage)) } else { None };
             }
             Action::Replay => self.replay(node),
             Action::Damage => self.damage(node),
@@ -150,7 +160,7 @@ impl Run<'_> {
 
     /// Delivers the messages that are in flight, and completes the tasks and jobs that wait.
     fn hop(&mut self) {
-        for (from, to, bytes) in std::mem::take(&mut self.world.wire) {
+        for Packet { from, to, bytes } in std::mem::take(&mut self.world.wire) {
             if ![from, to].iter().any(|node| self.outage == Some((*node, Outage::Network))) {
                 self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
             }
@@ -184,7 +194,7 @@ impl Run<'_> {
             if self.kept.len() == KEPT_MAX {
                 self.kept.swap_remove(self.world.draw(KEPT_MAX));
             }
-            self.kept.push((from, to, message.clone()));
+            self.kept.push(KeptMessage { from, to, message: message.clone() });
         }
         self.world.processes.handle(to, NodeInput::message(node_id(from), message.into()));
     }
@@ -207,7 +217,7 @@ impl Run<'_> {
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
     fn replay(&mut self, wrong: u64) {
         for _ in 0..self.kept.len().min(20) {
-            let (mut from, mut to, message) = pick(&mut self.world.draws, &self.kept).clone();
+            let KeptMessage { mut from, mut to, message } = pick(&mut self.world.draws, &self.kept).clone();
             match (self.world.draw(4), &message) {
                 (_, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. }) => {}
                 (0, _) => from = STRANGER,
@@ -316,9 +326,11 @@ impl Run<'_> {
         assert!(self.reaches(Run::has_caught_up), "the nodes do not catch up with a leader");
         let first = self.world.processes.node(1);
         for (node, process) in &self.world.processes.running {
+            let (_, policy) = process.machine.policy();
+            let (_, first_policy) = first.policy();
             let is_same = process.machine.state_machine().snapshot() == first.state_machine().snapshot()
                 && process.machine.metadata() == first.metadata()
-                && process.machine.policy().1 == first.policy().1;
+                && policy == first_policy;
             assert!(is_same, "the states of the nodes 1 and {node} differ");
         }
         self.world.checker.check_outcomes();

@@ -82,6 +82,8 @@ impl Settings {
 }
 
 pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
-    let knobs = [Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];
-    knobs.into_iter().filter(|_| draws.chance(1, 2)).map(|knob| (knob, NonZeroU16::MIN)).collect()
+    let mut knobs =
+        vec![Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];
+    knobs.retain(|_| draws.chance(1, 2));
+    knobs.into_iter().map(|knob| (knob, NonZeroU16::MIN)).collect()
 }

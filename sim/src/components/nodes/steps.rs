@@ -13,7 +13,7 @@ use rivven_cluster::session::{Proposal, Ticket};
 
 use super::checker::Expected;
 use super::settings::NODES;
-use super::world::World;
+use super::world::{Packet, World};
 use crate::cluster::workload::admin;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver as _, address, link_to};
@@ -52,10 +52,16 @@ impl World {
             return;
         }
         let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
-        let fate = self.draw(24);
-        let taken = if fate == 0 { self.wire.get(place).cloned() } else { self.wire.remove(place) };
-        let Some((from, to, mut bytes)) = taken.filter(|_| fate != 1) else { return };
-        if self.checker.lies && fate < 5 {
+        let roll = self.draw(24);
+        let is_duplicated = roll == 0;
+        let is_lost = roll == 1;
+        let may_be_corrupted = roll < 5;
+        let packet = if is_duplicated { self.wire.get(place).cloned() } else { self.wire.remove(place) };
+        if is_lost {
+            return;
+        }
+        let Some(Packet { from, to, mut bytes }) = packet else { return };
+        if self.checker.lies && may_be_corrupted {
             self.corrupt(&mut bytes);
         }
         self.receive(from, to, &bytes);

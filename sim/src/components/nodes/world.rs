@@ -30,13 +30,21 @@ pub(super) struct World {
     pub(super) processes: Processes<u64, Application>,
     pub(super) backlogs: SortedMap<u64, Backlog>,
     disks: SortedMap<u64, Disk>,
-    /// Encoded messages in flight, each with its sender and its recipient.
-    pub(super) wire: VecDeque<(u64, u64, Vec<u8>)>,
+    /// Messages in flight.
+    pub(super) wire: VecDeque<Packet>,
     starts: u64,
     /// Whether the present input may have the wrong sender or recipient.
     pub(super) expects_alarms: bool,
     pub(super) settings: Settings,
     pub(super) checker: Checker,
+}
+
+/// An encoded message in flight.
+#[derive(Clone)]
+pub(super) struct Packet {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) bytes: Vec<u8>,
 }
 
 /// The work that waits for the other threads of a node. The steps of a run decide when it is done.
@@ -88,7 +96,7 @@ impl World {
     fn warm_up(&mut self) {
         while self.processes.now < Instant::ORIGIN + WARM_UP {
             let is_busy = |backlog: &Backlog| !backlog.tasks.is_empty() || !backlog.jobs.is_empty();
-            if let Some((from, to, bytes)) = self.wire.pop_front() {
+            if let Some(Packet { from, to, bytes }) = self.wire.pop_front() {
                 self.receive(from, to, &bytes);
             } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.backlogs[node])) {
                 self.work(node, false);
@@ -149,10 +157,11 @@ impl World {
         }
     }
 
-    /// Ends the process, and starts another one on its disk. The write in progress may be there or not.
+    /// Ends the process, and starts another one on its disk. The write in progress may reach the disk or not.
     pub(super) fn restart(&mut self, node: u64) {
-        let is_there = self.draw(2) == 0;
-        if let Some(task) = self.backlog(node).tasks.pop_front().filter(|_| is_there) {
+        let completes_write = self.draw(2) == 0;
+        let in_progress = self.backlog(node).tasks.pop_front();
+        if completes_write && let Some(task) = in_progress {
             drop(task.run(self.disk(node)));
         }
         if let Err(error) = self.boot(node) {
@@ -190,7 +199,9 @@ impl Driver for World {
     fn carry_out(&mut self, node: u64, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
-                self.wire.extend(recipient(&to).map(|to| (node, to.value(), message.encode())));
+                if let Some(to) = recipient(&to) {
+                    self.wire.push_back(Packet { from: node, to: to.value(), bytes: message.encode() });
+                }
                 self.checker.check_message(node, &message.into());
             }
             NodeOutput::Dial(name) => {

@@ -47,7 +47,8 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
             let to = members.ring.owner(key);
             let covering = ranges.iter().filter(|range| covers(range, hash::place(key)));
             let reported = covering.map(|range| (range.from.as_deref(), range.to.as_deref()));
-            assert!(reported.eq((from != to).then_some((from, to))), "{ranges:?} is wrong for key {key}");
+            let expected = if from == to { None } else { Some((from, to)) };
+            assert!(reported.eq(expected), "{ranges:?} is wrong for key {key}");
             moves += u64::from(from != to);
         }
         members.check_bounded(&keys, draws.below(500));
@@ -65,7 +66,8 @@ impl Members {
         }
         if draws.chance(1, 3) {
             let id = any_id(draws);
-            let expected = self.nodes.remove(&id).map(drop).ok_or(RingError::Unknown(id.clone()));
+            let was_member = self.nodes.remove(&id).is_some();
+            let expected = if was_member { Ok(()) } else { Err(RingError::Unknown(id.clone())) };
             assert_eq!(self.ring.remove_node(&id), expected);
             assert_eq!(self.rendezvous.remove_node(&id), expected);
             return;
@@ -144,7 +146,8 @@ impl Members {
         let weights: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
         let allowed = u64::try_from(keys.len()).expect("few") * (1000 + permille);
         let bound = |id: &str| (allowed * u64::from(self.nodes[id].weight)).div_ceil(weights * 1000);
-        let load = |id: &str| owners.iter().map(|owner| u64::from(*owner == id)).sum::<u64>();
+        let load =
+            |id: &str| u64::try_from(owners.iter().filter(|owner| **owner == id).count()).expect("few");
         for (key, owner) in keys.iter().zip(&owners) {
             assert!(load(owner) <= bound(owner), "{owner} exceeds its bound");
             let order = self.ring.replicas(*key, usize::MAX, RackPolicy::Ignore);

@@ -104,8 +104,12 @@ fn judge(planned: &Plan, nodes: &[PlanNode]) {
         for to in &change.to {
             let node = nodes.iter().find(|node| node.id == *to).expect("a node that is there");
             let is_new = !change.from.contains(to);
-            let may = if is_new { PlanNodeState::Takes } else { node.standing };
-            assert!(node.standing != PlanNodeState::Leaves && node.standing == may, "{node:?} in {change:?}");
+            let may_host = if is_new {
+                node.standing == PlanNodeState::Takes
+            } else {
+                node.standing != PlanNodeState::Leaves
+            };
+            assert!(may_host, "{node:?} in {change:?}");
             moves += u64::from(is_new);
         }
     }
@@ -129,7 +133,8 @@ fn node(draws: &mut Stream, id: NodeId, racks: u64) -> PlanNode {
     };
     let capacity = draws.chance(1, 8).then(|| u32::try_from(draws.below(10)).expect("small"));
     let burden = if draws.chance(1, 8) { draws.below(100) } else { 0 };
-    let rack = (racks > 1 && !draws.chance(1, 8)).then(|| format!("rack{}", draws.below(racks)));
+    let has_rack = racks > 1 && !draws.chance(1, 8);
+    let rack = has_rack.then(|| format!("rack{}", draws.below(racks)));
     PlanNode { id, weight, rack, standing, capacity, burden }
 }
 

@@ -148,12 +148,16 @@ impl Group {
         }
         // Mostly in order, since otherwise an election hardly ever completes.
         let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
-        let fate = self.draw(16);
-        let (from, mut message) = if fate == 0 { self.wire[place].clone() } else { self.wire.remove(place) };
-        if fate == 1 {
+        let roll = self.draw(16);
+        let is_duplicated = roll == 0;
+        let is_lost = roll == 1;
+        let is_forged = self.lies && roll == 2;
+        let (from, mut message) =
+            if is_duplicated { self.wire[place].clone() } else { self.wire.remove(place) };
+        if is_lost {
             return;
         }
-        if self.lies && fate == 2 {
+        if is_forged {
             self.has_lied = true;
             message.term = Term::new(self.draws.below(8));
         }
@@ -180,8 +184,11 @@ impl Group {
 
     /// Sends a proposal of a client, mostly to a leader.
     pub(super) fn propose(&mut self, slot: usize) {
-        let leader = self.members.iter().position(Member::is_leader);
-        let slot = leader.filter(|_| self.requests % 4 != 3).unwrap_or(slot);
+        let prefers_leader = self.requests % 4 != 3;
+        let slot = match self.members.iter().position(Member::is_leader) {
+            Some(leader) if prefers_leader => leader,
+            _ => slot,
+        };
         let proposal = self.proposal(slot);
         self.handle(slot, Input::Propose(vec![proposal]));
         self.settle(slot);
@@ -214,7 +221,8 @@ impl Group {
         }
         let member = &self.members[slot];
         assert!(member.requests.is_empty(), "{:?} have no reply", member.requests);
-        assert!(member.reads.len() <= usize::from(member.is_leader()), "a read round has no reply");
+        let open_reads_max = if member.is_leader() { 1 } else { 0 };
+        assert!(member.reads.len() <= open_reads_max, "a read round has no reply");
     }
 
     fn carry_out(&mut self, slot: usize, output: Output) {
@@ -230,7 +238,8 @@ impl Group {
             Output::Commit(entries) => member.unapplied.extend(entries),
             Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
                 for id in ids {
-                    assert!(member.requests.remove(&id), "{id:?} has two replies");
+                    let was_pending = member.requests.remove(&id);
+                    assert!(was_pending, "{id:?} has two replies");
                 }
             }
             Output::ReadAt { round, index } => {

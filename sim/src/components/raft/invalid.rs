@@ -54,9 +54,10 @@ impl Group {
         let from = pick(&mut self.draws, &self.members).id;
         let body = self.draw_body(slot);
         let member = &self.members[slot];
-        let before = (member.raft.standing(), member.raft.indexes());
+        let soft_state = member.raft.standing();
+        let before = (soft_state, member.raft.indexes());
         let leap = *pick(&mut self.draws, &[0, 0, 0, 1, 1 << 21]);
-        let message = Message { to: member.id, term: Term::new(before.0.term.value() + leap), body };
+        let message = Message { to: member.id, term: Term::new(soft_state.term.value() + leap), body };
         let is_stranger = !member.raft.membership().contains(from);
         let is_invalid = if leap > 1 {
             // The receiver approaches the term of a member or of a possible leader.
@@ -113,7 +114,8 @@ impl Group {
         let Member { id, raft, .. } = &self.members[slot];
         let has_position =
             (2..=NUMBER_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
-        let is_valid = is_sound && has_position && membership.contains(*id) && term.value() <= NUMBER_MAX;
+        let has_valid_membership = is_sound && membership.contains(*id);
+        let is_valid = has_valid_membership && has_position && term.value() <= NUMBER_MAX;
         let can_join = is_valid && !membership.is_voter(*id);
         let verdict = admit_first_snapshot(*id, term, at, &membership);
         assert_eq!(verdict.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
@@ -182,6 +184,6 @@ fn is_impossible(message: &Message, receiver: &Member) -> bool {
 fn end_of(start: Position, entries: &[Entry]) -> Option<Position> {
     entries.iter().try_fold(start, |last, entry| {
         let follows = entry.at.index.value().checked_sub(1) == Some(last.index.value());
-        (follows && last.term <= entry.at.term).then_some(entry.at)
+        if follows && last.term <= entry.at.term { Some(entry.at) } else { None }
     })
 }

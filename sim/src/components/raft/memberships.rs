@@ -59,8 +59,14 @@ pub(super) fn draw_change(draws: &mut Stream, last: u64) -> Change {
 /// Draws a membership as a disk or a peer may present it, and returns whether it is consistent.
 pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
     let others = *pick(draws, &[0, 1, 1, 2, 63, 65]);
-    let [voter, outgoing, learner, demoted, removed, suspended] = [(); 6].map(|()| draws.chance(1, 3));
-    let list = |has_first: bool| Vec::from_iter(has_first.then_some(1));
+    // These flags select the lists that contain node 1.
+    let voter = draws.chance(1, 3);
+    let outgoing = draws.chance(1, 3);
+    let learner = draws.chance(1, 3);
+    let demoted = draws.chance(1, 3);
+    let removed = draws.chance(1, 3);
+    let suspended = draws.chance(1, 3);
+    let list = |has_first: bool| if has_first { vec![1] } else { Vec::new() };
     let encoded = json!({
         "voters": Vec::from_iter((2..2 + others).chain(list(voter))),
         "outgoing": list(outgoing),
@@ -71,7 +77,8 @@ pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
     });
     let statuses = [voter, learner, demoted, removed || suspended].into_iter().filter(|has| *has).count();
     let fits_old_voters = if outgoing { !learner } else { !demoted };
-    let is_sound = statuses <= 1 && fits_old_voters && (voter || others > 0) && others < MEMBERS_MAX;
+    let has_valid_size = (voter || others > 0) && others < MEMBERS_MAX;
+    let is_sound = statuses <= 1 && fits_old_voters && has_valid_size;
     (serde_json::from_value(encoded).expect("the fields of a membership"), is_sound)
 }
 
@@ -85,20 +92,27 @@ pub(super) fn check_changes(draws: &mut Stream) {
         let change = draw_change(draws, 2 * size);
         let term = Term::new(round / 8);
         let expected = match &change {
-            Change::Leave => outgoing.is_some().then(|| model.clone()),
-            Change::Steps(steps) => after(&model, steps, term).filter(|_| outgoing.is_none()),
+            Change::Leave if outgoing.is_some() => Some(model.clone()),
+            Change::Steps(steps) if outgoing.is_none() => after(&model, steps, term),
+            Change::Leave | Change::Steps(_) => None,
         };
         let result = membership.after(&change, term);
         assert_eq!(result.is_ok(), expected.is_some(), "{change:?} of {membership:?} gives {result:?}");
-        let (Ok(next), Some(expected)) = (result, expected) else { continue };
-        outgoing =
-            matches!(&change, Change::Steps(steps) if steps.len() > 1).then(|| having(&model, Status::Voter));
+        let Ok(next) = result else { continue };
+        let Some(expected) = expected else { continue };
+        let is_joint = matches!(&change, Change::Steps(steps) if steps.len() > 1);
+        outgoing = is_joint.then(|| having(&model, Status::Voter));
         membership = next;
         model = expected;
         let voters = having(&model, Status::Voter);
         assert_eq!(*membership.voters(), voters, "voters after {change:?}");
         assert_eq!(*membership.removed(), having(&model, Status::Removed), "removed after {change:?}");
-        let nodes = model.keys().copied().filter(|_| draws.chance(1, 2)).collect();
+        let mut nodes = BTreeSet::new();
+        for node in model.keys() {
+            if draws.chance(1, 2) {
+                nodes.insert(*node);
+            }
+        }
         let is_quorum =
             outgoing.iter().chain([&voters]).all(|part| (part & &nodes).len() > (part - &nodes).len());
         assert_eq!(membership.is_quorum(&nodes), is_quorum, "{nodes:?} as a quorum of {membership:?}");
@@ -123,7 +137,8 @@ fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
     let voters = having(&next, Status::Voter);
     let members = &(&voters | &having(&next, Status::Learner)) | &having(model, Status::Voter);
     let has_shape = named.len() == steps.len() && (1..=16).contains(&steps.len());
-    (has_shape && !voters.is_empty() && members.len() <= MEMBERS_MAX).then_some(next)
+    let is_valid = has_shape && !voters.is_empty() && members.len() <= MEMBERS_MAX;
+    is_valid.then_some(next)
 }
 
 fn having(model: &Model, status: Status) -> BTreeSet<NodeId> {

@@ -19,12 +19,10 @@ impl Group {
     pub(super) fn request(&mut self) {
         let size = self.members.len();
         let any = self.draw(size);
-        let slot = self
-            .members
-            .iter()
-            .position(Member::is_leader)
-            .filter(|_| self.draws.chance(1, 2))
-            .unwrap_or(any);
+        let slot = match self.members.iter().position(Member::is_leader) {
+            Some(leader) if self.draws.chance(1, 2) => leader,
+            _ => any,
+        };
         let peer = node_id(self.draws.between(1, to_u64(size) + 2));
         match self.draw(40) {
             // A joint membership is brief, so its leader would otherwise hardly ever change.

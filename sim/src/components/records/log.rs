@@ -63,10 +63,9 @@ impl Log {
     }
 
     pub(super) fn is_continued_by(&self, batch: &Batch) -> bool {
-        batch.first == self.end
-            && batch.count > 0
-            && u64::from(batch.count) <= u64::MAX - self.end.value()
-            && self.batches.back().is_none_or(|(last, _)| last.epoch <= batch.epoch)
+        let has_valid_count = batch.count > 0 && u64::from(batch.count) <= u64::MAX - self.end.value();
+        let has_valid_epoch = self.batches.back().is_none_or(|(last, _)| last.epoch <= batch.epoch);
+        batch.first == self.end && has_valid_count && has_valid_epoch
     }
 
     /// Returns the batch with the record at an offset.

@@ -82,12 +82,28 @@ struct World {
     log: Log,
     durable: Log,
     disk: Logs<Bytes>,
+    /// Changes that wait for the next write.
     open: Vec<Change>,
-    writing: Option<(Vec<Change>, Marks, Log)>,
-    /// Reads in progress, each with its result if the disk has already executed it.
-    reads: Vec<(ReadId, Read, Option<Vec<Batch>>)>,
+    writing: Option<PendingWrite>,
+    reads: Vec<PendingRead>,
     last_request: RequestId,
     pending: SortedMap<RequestId, PartitionRequest>,
+}
+
+/// A write in progress.
+struct PendingWrite {
+    changes: Vec<Change>,
+    marks: Marks,
+    /// The log that is durable once the write completes.
+    log: Log,
+}
+
+/// A read in progress.
+struct PendingRead {
+    id: ReadId,
+    read: Read,
+    /// The result, if the disk has already executed the read.
+    result: Option<Vec<Batch>>,
 }
 
 impl World {

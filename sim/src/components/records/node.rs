@@ -13,7 +13,7 @@ use rivven_cluster::partition::replicas::io::Output;
 use rivven_cluster::partition::retention::Retention;
 
 use super::log::RETENTION_SECONDS;
-use super::{OWN, PEER, World};
+use super::{OWN, PEER, PendingRead, PendingWrite, World};
 use crate::kit::runtime::choice::below;
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
                     let result = self.random.chance(1, 2).then(|| self.disk.read(read));
-                    self.reads.push((*id, *read, result));
+                    self.reads.push(PendingRead { id: *id, read: *read, result });
                 }
             }
         }
@@ -57,7 +57,7 @@ impl World {
 
     /// Completes the write in progress, and begins the next one.
     pub(super) fn write(&mut self) {
-        if let Some((changes, marks, log)) = self.writing.take() {
+        if let Some(PendingWrite { changes, marks, log }) = self.writing.take() {
             self.narrate(&marks);
             for change in &changes {
                 self.disk.apply(change);
@@ -67,7 +67,8 @@ impl World {
         }
         let (committed, marks) = self.replicas.close_batch();
         self.open.extend(committed);
-        self.writing = Some((core::mem::take(&mut self.open), marks, self.log.clone()));
+        self.writing =
+            Some(PendingWrite { changes: core::mem::take(&mut self.open), marks, log: self.log.clone() });
     }
 
     pub(super) fn complete_read(&mut self) {
@@ -75,12 +76,12 @@ impl World {
             return;
         }
         let place = below(&mut self.random, self.reads.len());
-        let (id, read, result) = self.reads.swap_remove(place);
+        let PendingRead { id, read, result } = self.reads.swap_remove(place);
         self.narrate(&id);
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
     }
 
-    /// Gives the disk and the controller the time for all that they were asked.
+    /// Completes all pending writes, reads and proposals.
     pub(super) fn finish_work(&mut self) {
         for _ in 0..self.reads.len() + 3 {
             self.settle();
@@ -208,7 +209,8 @@ impl World {
     fn order(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.narrate(command);
         self.index = self.index.next();
-        self.metadata.apply(self.index, command).0
+        let (result, _) = self.metadata.apply(self.index, command);
+        result
     }
 
     fn observe(&mut self) {

@@ -68,17 +68,16 @@ impl World {
         produce
     }
 
-    /// Judges a batch by the decoders of consumers, which the node does not use.
+    /// Validates a batch with the decoders of consumers, which the node does not use.
     fn is_valid(&self, produce: &Produce) -> bool {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
             Ok(Some(batch)) => self.has_id && batch.count == produce.count,
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
                 .is_ok_and(|all| records::encode(&all) == produce.records),
         };
-        is_readable
-            && produce.count > 0
-            && produce.records.len() <= self.settings.batch_bytes_max
-            && (produce.stamp.is_none() || produce.acks == Acks::All)
+        let has_valid_size = produce.count > 0 && produce.records.len() <= self.settings.batch_bytes_max;
+        let has_valid_acks = produce.stamp.is_none() || produce.acks == Acks::All;
+        is_readable && has_valid_size && has_valid_acks
     }
 
     pub(super) fn any_records(&mut self) -> (u32, Bytes) {
@@ -144,7 +143,7 @@ impl World {
                 records,
             };
             assert_eq!(self.ask(PartitionRequest::Produce(produce)), None, "a valid batch was rejected");
-            // The request times out, which makes room for the next one.
+            // The request times out, which frees capacity for the next one.
             self.settle();
             self.pass(1);
         }

@@ -13,12 +13,8 @@ impl World {
         let log = &self.hosts[host].log;
         assert!(end <= log.end(), "what is committed is in the log");
         self.check_fetches(host);
-        if self.hosts[host]
-            .replica
-            .as_ref()
-            .and_then(Replica::leads)
-            .is_some_and(|epoch| epoch < self.baseline)
-        {
+        let leader_epoch = self.hosts[host].replica.as_ref().and_then(Replica::leads);
+        if leader_epoch.is_some_and(|epoch| epoch < self.baseline) {
             return;
         }
         for offset in log.start..end {
@@ -44,7 +40,7 @@ impl World {
             for offset in host.log.start..replica.high_watermark().value() {
                 let has = host.log.at(offset);
                 let committed = self.committed.get(&offset).copied();
-                if has.is_some_and(|(epoch, _)| epoch < self.baseline) {
+                if has.is_some_and(|record| record.epoch < self.baseline) {
                     continue;
                 }
                 assert_eq!(has, committed, "node {} says that offset {offset} is committed", host.node);
@@ -55,9 +51,8 @@ impl World {
     /// Checks that a leader whose high watermark advances has had a fetch from each replica in sync, in its present epoch.
     fn check_fetches(&self, host: usize) {
         let host = &self.hosts[host];
-        let Some((replica, epoch)) = host.replica.as_ref().and_then(|it| Some((it, it.leads()?))) else {
-            return;
-        };
+        let Some(replica) = &host.replica else { return };
+        let Some(epoch) = replica.leads() else { return };
         for node in replica.view().partition.in_sync.iter().filter(|node| **node != host.node) {
             assert_eq!(host.fetches.get(node), Some(&epoch), "node {node} counts without a fetch");
         }
@@ -65,9 +60,12 @@ impl World {
 
     /// Checks that the end that the present leader reports to consumers covers all committed records (KIP-207).
     fn check_end(&self) {
-        let leader = self.record().leader.and_then(|leader| self.hosts[host_of(leader)].replica.as_ref());
-        let leader = leader.filter(|replica| replica.leads() == Some(self.record().leader_epoch));
-        if let Some((end, last)) = leader.and_then(|it| it.latest().ok()).zip(self.committed.keys().last()) {
+        let Some(leader) = self.record().leader else { return };
+        let Some(replica) = &self.hosts[host_of(leader)].replica else { return };
+        if replica.leads() == Some(self.record().leader_epoch)
+            && let Ok(end) = replica.latest()
+            && let Some(last) = self.committed.keys().last()
+        {
             assert!(*last < end.value(), "the log ends at {end}, although offset {last} is committed");
         }
     }
@@ -121,7 +119,7 @@ impl World {
             let from = a.log.start.max(b.log.start);
             let until = a.log.end().min(b.log.end());
             let agree = |offset: &u64| {
-                a.log.at(*offset).map(|record| record.0) == b.log.at(*offset).map(|record| record.0)
+                a.log.at(*offset).map(|record| record.epoch) == b.log.at(*offset).map(|record| record.epoch)
             };
             if let Some(last) = (from..until).rev().find(agree) {
                 for offset in from..=last {

@@ -31,7 +31,7 @@ impl World {
                 && let Some(leader) = self.record().leader
             {
                 self.produce(host_of(leader), Acks::All, 1, Duration::from_secs(3600));
-                last = Some(self.values);
+                last = Some(self.last_value);
             }
             for host in 0..self.hosts.len() {
                 self.sync(host);
@@ -53,7 +53,7 @@ impl World {
         self.count();
     }
 
-    /// Crashes a node for good in one run of three, if it is not needed.
+    /// Crashes a node permanently in one run of three, if it is not needed.
     fn lose_a_node(&mut self) {
         let host = below(&mut self.draws, self.hosts.len());
         if self.draws.chance(1, 3) {
@@ -68,7 +68,7 @@ impl World {
         let record = self.record();
         let is_last = record.in_sync.len() + 1 == record.replicas.len();
         let is_back = |(node, _): &&(NodeId, NodeEpoch)| !record.in_sync.contains(node);
-        if let (true, Some((node, _))) = (is_last, alteration.in_sync.iter().find(is_back)) {
+        if is_last && let Some((node, _)) = alteration.in_sync.iter().find(is_back) {
             self.lose(host_of(*node));
         }
     }
@@ -87,7 +87,10 @@ impl World {
     }
 
     fn bring_back_all(&mut self) {
-        for host in (0..self.hosts.len()).filter(|host| self.absent != Some(*host)).collect::<Vec<_>>() {
+        for host in 0..self.hosts.len() {
+            if self.absent == Some(host) {
+                continue;
+            }
             self.start_and_register(host);
             let state = self.metadata.node(self.hosts[host].node).map(|record| record.state);
             if state == Some(NodeState::ShuttingDown) {
@@ -124,7 +127,7 @@ impl World {
             assert_eq!(host.log.end(), first.log.end(), "all have as much in the end");
         }
         for (offset, value) in self.acknowledged.range(first.log.start..) {
-            let has = first.log.at(*offset).map(|record| record.1);
+            let has = first.log.at(*offset).map(|record| record.value);
             assert_eq!(has, Some(*value), "what was acknowledged at {offset} is there in the end");
         }
         let is_last = |value: u64| self.acknowledged.values().any(|known| *known == value);
@@ -133,7 +136,8 @@ impl World {
     }
 
     fn count(&mut self) {
-        for stats in self.hosts.iter().map(|host| host.stats()).collect::<Vec<_>>() {
+        for host in &self.hosts {
+            let stats = host.stats();
             self.marks.add(Mark::Cut, stats.cut);
             self.marks.add(Mark::Restarted, stats.restarted);
             self.marks.add(Mark::Admitted, stats.admitted);

@@ -1,5 +1,6 @@
 //! A simulated node: its process, if it runs, and its disk.
 
+use core::fmt;
 use core::hash::{Hash, Hasher};
 
 use bytes::Bytes;
@@ -11,8 +12,20 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
-/// A record: the leader epoch in which it was written, and its value.
-pub(super) type Record = (LeaderEpoch, u64);
+/// A record in a log.
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub(super) struct Record {
+    /// The leader epoch in which it was written.
+    pub(super) epoch: LeaderEpoch,
+    pub(super) value: u64,
+}
+
+/// Prints a compact pair, because violations quote records.
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (self.epoch, self.value).fmt(f)
+    }
+}
 
 /// Size of a record in a batch, in bytes.
 const RECORD: usize = 8;
@@ -37,7 +50,7 @@ impl Log {
     pub(super) fn append(&mut self, batch: &Batch) {
         assert_eq!(batch.first.value(), self.end(), "records come at the end of the log");
         let values = values_of(&batch.records);
-        self.records.extend(values.map(|value| (batch.epoch, value)));
+        self.records.extend(values.map(|value| Record { epoch: batch.epoch, value }));
         assert_eq!(batch.end().value(), self.end(), "a batch has as many records as it says");
     }
 
@@ -57,15 +70,15 @@ impl Log {
         let mut batches: Vec<Batch> = Vec::new();
         let from = to_usize(at - self.start);
         for (record, offset) in self.records.iter().skip(from).take(most).zip(at..) {
-            let bytes = record.1.to_le_bytes();
+            let bytes = record.value.to_le_bytes();
             match batches.last_mut() {
-                Some(batch) if batch.epoch == record.0 => {
+                Some(batch) if batch.epoch == record.epoch => {
                     batch.count += 1;
                     batch.records = [&batch.records[..], &bytes].concat().into();
                 }
                 Some(_) | None => batches.push(Batch {
                     first: Offset::new(offset),
-                    epoch: record.0,
+                    epoch: record.epoch,
                     count: 1,
                     stamp: None,
                     time: WallSeconds::default(),
@@ -79,7 +92,7 @@ impl Log {
     fn epochs(&self) -> Epochs {
         let mut epochs = Epochs::default();
         for (record, offset) in self.records.iter().zip(self.start..) {
-            epochs.begin(record.0, Offset::new(offset));
+            epochs.begin(record.epoch, Offset::new(offset));
         }
         epochs
     }
@@ -87,7 +100,16 @@ impl Log {
 
 /// Returns the values of the records in a batch.
 fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
-    records.as_chunks::<RECORD>().0.iter().copied().map(u64::from_le_bytes)
+    let (values, _) = records.as_chunks::<RECORD>();
+    values.iter().copied().map(u64::from_le_bytes)
+}
+
+/// A sync in progress, with the state at its start.
+#[derive(Clone, Hash)]
+pub(super) struct PendingSync {
+    pub(super) mark: Mark,
+    pub(super) log: Log,
+    pub(super) high_watermark: u64,
 }
 
 /// A simulated node.
@@ -108,8 +130,7 @@ pub(super) struct Host {
     pub(super) log: Log,
     /// Log that remains after a crash.
     pub(super) synced: Log,
-    /// Write in progress: its mark, the log, and the high watermark at its start.
-    pub(super) syncing: Option<(Mark, Log, u64)>,
+    pub(super) syncing: Option<PendingSync>,
     /// Whether the log has changes that are not being synced yet.
     pub(super) is_dirty: bool,
     /// High watermark that was stored with the last sync.

@@ -101,7 +101,9 @@ impl Small {
         }
         if let Some(replica) = &node.replica {
             let asks = world.wire.iter().any(|packet| match &**packet {
-                Packet::Fetch { from: who, .. } | Packet::Fetched { to: who, .. } => *who == host,
+                Packet::Fetch { from: follower, .. } | Packet::Fetched { to: follower, .. } => {
+                    *follower == host
+                }
                 Packet::Alter(_) | Packet::Refused { .. } => false,
             });
             if !asks && replica.fetch().is_some() {
@@ -225,9 +227,8 @@ impl SmallWorld for Small {
         let mut wire: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
         wire.sort_unstable();
         (wire, &world.committed, &world.leaders).hash(&mut state);
-        let asked = world.asked.iter().map(|(request, asked)| (request, asked.host, &asked.values));
-        for asked in asked {
-            asked.hash(&mut state);
+        for (request, produce) in &world.asked {
+            (request, produce.host, &produce.values).hash(&mut state);
         }
         state.finish()
     }

@@ -10,6 +10,7 @@ use rivven_cluster::partition::replica::io::{Acks, Answer};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::time::WallSeconds;
 
+use super::host::PendingSync;
 use super::marks::Mark;
 use super::world::{FACTOR, Packet, PendingProduce, World};
 use crate::kit::runtime::choice::{below, pick};
@@ -58,9 +59,11 @@ impl World {
 
     /// Sends records to the leader in four of five cases, and otherwise to any host.
     fn produce_somewhere(&mut self, host: usize) {
-        let is_known = self.draws.chance(4, 5);
-        let leader = self.record().leader.filter(|_| is_known);
-        let host = leader.map_or(host, host_of);
+        let knows_leader = self.draws.chance(4, 5);
+        let host = match self.record().leader {
+            Some(leader) if knows_leader => host_of(leader),
+            _ => host,
+        };
         if self.hosts[host].log.records.len() < to_usize(LOG_MAX) {
             let acks = match self.draws.below(10) {
                 0 => Acks::None,
@@ -76,9 +79,9 @@ impl World {
     /// Sends records from a producer to a node.
     pub(super) fn produce(&mut self, host: usize, acks: Acks, count: u64, patience: Duration) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
-        let values: Vec<u64> = (self.values + 1..=self.values + count).collect();
-        self.values += count;
-        let request = RequestId::new(self.values);
+        let values: Vec<u64> = (self.last_value + 1..=self.last_value + count).collect();
+        self.last_value += count;
+        let request = RequestId::new(self.last_value);
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
         let until = self.now + patience;
         let count = u32::try_from(count).expect("a few");
@@ -132,8 +135,10 @@ impl World {
     }
 
     fn pick_duplicate(&mut self) -> Option<Packet> {
-        let bound = u64::try_from(self.duplicates.len()).ok().filter(|count| *count > 0)?;
-        let place = to_usize(self.draws.below(bound));
+        if self.duplicates.is_empty() {
+            return None;
+        }
+        let place = below(&mut self.draws, self.duplicates.len());
         Some(self.duplicates.swap_remove(place))
     }
 
@@ -164,12 +169,12 @@ impl World {
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
                 let last = host.log.end().checked_sub(1).and_then(|last| host.log.at(last));
-                let is_stale =
-                    last.zip(fetched.fetch.last_epoch).is_some_and(|((epoch, _), sent)| epoch != sent);
-                assert!(
-                    !(replica.fetched(&fetched, records) && is_stale),
-                    "a response for another log is used"
-                );
+                let is_stale = match (last, fetched.fetch.last_epoch) {
+                    (Some(last), Some(fetched_after)) => last.epoch != fetched_after,
+                    _ => false,
+                };
+                let is_used = replica.fetched(&fetched, records);
+                assert!(!(is_used && is_stale), "a response for another log is used");
                 self.settle(to);
             }
             Packet::Alter(alteration) => {
@@ -193,17 +198,18 @@ impl World {
         let node = &mut *self.hosts[host];
         let Some(replica) = &mut node.replica else { return };
         match node.syncing.take() {
-            Some((mark, log, committed)) => {
+            Some(PendingSync { mark, log, high_watermark }) => {
                 node.synced = log;
-                node.checkpoint = committed;
+                node.checkpoint = high_watermark;
                 replica.written(mark);
                 let end = node.synced.end();
                 let node = node.node;
                 self.narrate(|| format!("  node {node} has synced up to {end}"));
             }
             None if node.is_dirty => {
-                let committed = replica.high_watermark().value();
-                node.syncing = Some((replica.mark(), node.log.clone(), committed));
+                let high_watermark = replica.high_watermark().value();
+                node.syncing =
+                    Some(PendingSync { mark: replica.mark(), log: node.log.clone(), high_watermark });
                 node.is_dirty = false;
             }
             None => {}

@@ -85,8 +85,9 @@ pub(super) struct World {
     pub(super) losses_left: u64,
     /// Lowest `min_in_sync` that the topic may have: one more than the number of disks that may be lost.
     pub(super) min_in_sync_least: u16,
-    pub(super) values: u64,
-    /// Answers to producers.
+    /// Value of the last record that was produced. The values are consecutive.
+    pub(super) last_value: u64,
+    /// Responses to producers.
     pub(super) answers: Vec<(RequestId, Result<Offset, ProduceError>)>,
     /// Whether faults and elections mostly spare the leader.
     pub(super) is_steady: bool,
@@ -148,7 +149,7 @@ impl World {
             acknowledged: SortedMap::new(),
             losses_left,
             min_in_sync_least: u16::try_from(losses_left).expect("a few") + 1,
-            values: 0,
+            last_value: 0,
             answers: Vec::new(),
             is_steady: false,
             absent: None,
@@ -210,7 +211,9 @@ impl World {
     fn note_view(&mut self) {
         let nodes: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         let Some(view) = View::of(&self.metadata, self.partition, &nodes) else { return };
-        if let (Some(before), Some(leader)) = (self.history.last(), view.partition.leader) {
+        if let Some(before) = self.history.last()
+            && let Some(leader) = view.partition.leader
+        {
             let old = &before.partition;
             let is_new = view.partition.leader_epoch > old.leader_epoch;
             self.marks.add(Mark::LeaderChanged, u64::from(is_new));
@@ -288,15 +291,15 @@ impl World {
         match result {
             Ok(first) => {
                 for (offset, value) in (first.value()..).zip(asked.values) {
-                    let committed = self.committed.get(&offset).map(|record| record.1);
+                    let committed = self.committed.get(&offset).map(|record| record.value);
                     let disk = &self.hosts[asked.host].synced;
-                    let stored = disk.at(offset).map(|record| record.1);
+                    let stored = disk.at(offset).map(|record| record.value);
                     assert!(
                         offset < disk.start || stored == Some(value),
                         "what is acknowledged is on the disk"
                     );
                     let written = self.hosts[asked.host].log.at(offset);
-                    let is_given_up = written.is_some_and(|(epoch, _)| epoch < self.baseline);
+                    let is_given_up = written.is_some_and(|record| record.epoch < self.baseline);
                     if asked.acks == Acks::All && !is_given_up {
                         assert_eq!(committed, Some(value), "what is acknowledged by all is committed");
                         self.acknowledged.insert(offset, value);
@@ -363,9 +366,10 @@ impl World {
 
     pub(super) fn crash_keeping(&mut self, host: usize, keeps_more: bool) {
         let node = &mut *self.hosts[host];
-        if let Some((_, log, committed)) = node.syncing.take().filter(|_| keeps_more) {
-            node.synced = log;
-            node.checkpoint = committed;
+        let in_progress = node.syncing.take();
+        if keeps_more && let Some(sync) = in_progress {
+            node.synced = sync.log;
+            node.checkpoint = sync.high_watermark;
         }
         node.log = node.synced.clone();
         node.is_up = false;

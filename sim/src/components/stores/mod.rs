@@ -39,7 +39,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         return Outcome { trace: 0, marks: Counts::default(), violation };
     }
     let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
-    let violation = caught(|| processes.run()).and_then(|result| result).err();
+    let violation = caught(|| processes.run()).flatten().err();
     Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
 }
 

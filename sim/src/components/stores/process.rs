@@ -37,8 +37,18 @@ pub(super) struct Processes {
     pub(super) marks: components::Counts,
 }
 
-/// Result of saving a snapshot, with the saver.
-type Saved = (Result<(), StorageError>, Box<dyn SnapshotSaver>);
+/// What the thread that saves a snapshot hands back.
+struct Saved {
+    result: Result<(), StorageError>,
+    saver: Box<dyn SnapshotSaver>,
+}
+
+/// A snapshot that is being saved.
+struct PendingSave {
+    snapshot: Snapshot,
+    /// `None` until the thread has finished.
+    outcome: Arc<Mutex<Option<Saved>>>,
+}
 
 /// A running process.
 struct Process {
@@ -46,8 +56,7 @@ struct Process {
     store: SegmentStorage<TurnFolder>,
     /// `None` while it works.
     saver: Option<Box<dyn SnapshotSaver>>,
-    /// The snapshot that is saved at present, and the place for the result.
-    saving: Option<(Snapshot, Arc<Mutex<Option<Saved>>>)>,
+    saving: Option<PendingSave>,
 }
 
 impl Processes {
@@ -115,7 +124,10 @@ impl Processes {
         }
         folder.turns.wait_for_all();
         self.disk.settle();
-        folder.turns.panic().map_or(Ok(()), Err)
+        match folder.turns.panic() {
+            Some(message) => Err(message),
+            None => Ok(()),
+        }
     }
 
     /// Opens the store, and carries out operations.
@@ -180,8 +192,8 @@ impl Processes {
                 self.life.try_records(&mut process.store)?;
             }
         }
-        if let Some((_, result)) = &process.saving {
-            process.folder.turns.wait_until(|| lock(result).is_some());
+        if let Some(saving) = &process.saving {
+            process.folder.turns.wait_until(|| lock(&saving.outcome).is_some());
         }
         self.take_saved(process)
     }
@@ -203,31 +215,31 @@ impl Processes {
 
     /// Starts to save the snapshot that the node wants to save, unless another one is being saved.
     fn save(&mut self, process: &mut Process) {
-        let (Some(snapshot), Some(mut saver)) = (self.life.take_saved(), process.saver.take()) else {
-            return;
-        };
-        let result = Arc::new(Mutex::new(None));
-        process.saving = Some((snapshot.clone(), Arc::clone(&result)));
+        let snapshot = self.life.take_saved();
+        let Some(mut saver) = process.saver.take() else { return };
+        let Some(snapshot) = snapshot else { return };
+        let outcome = Arc::new(Mutex::new(None));
+        process.saving = Some(PendingSave { snapshot: snapshot.clone(), outcome: Arc::clone(&outcome) });
         process.folder.turns.start(move || {
-            let saved = saver.save(&snapshot);
-            *lock(&result) = Some((saved, saver));
+            let result = saver.save(&snapshot);
+            *lock(&outcome) = Some(Saved { result, saver });
         });
     }
 
     /// Tells the node that its snapshot is saved, if it is. The next batch refers to it.
     fn take_saved(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        let Some((snapshot, result)) = process.saving.take() else { return Ok(()) };
-        let Some((saved, saver)) = lock(&result).take() else {
-            process.saving = Some((snapshot, result));
+        let Some(saving) = process.saving.take() else { return Ok(()) };
+        let Some(Saved { result, saver }) = lock(&saving.outcome).take() else {
+            process.saving = Some(saving);
             return Ok(());
         };
         process.saver = Some(saver);
-        saved?;
+        result?;
         if process.folder.has_ended() {
             return Err(ProcessError::Ended);
         }
         self.disk.settle();
-        self.life.give_saved(snapshot);
+        self.life.give_saved(saving.snapshot);
         Ok(())
     }
 }
@@ -252,14 +264,15 @@ fn difference(found: &Durable, expected: &Durable) -> String {
         ("vote", format!("{:?}", found.hard_state), format!("{:?}", expected.hard_state)),
         ("logs of the partitions", format!("{:?}", found.logs), format!("{:?}", expected.logs)),
     ];
-    let differs = parts.iter().find(|(_, found, expected)| found != expected);
-    differs.map_or_else(
-        || "it finds another standing, or other entries".to_owned(),
-        |(name, found, expected)| format!("the {name} is {found}, and should be {expected}"),
-    )
+    for (name, found, expected) in parts {
+        if found != expected {
+            return format!("the {name} is {found}, and should be {expected}");
+        }
+    }
+    "it finds another standing, or other entries".to_owned()
 }
 
-/// Why a process does not go on.
+/// Why a process stops.
 enum ProcessError {
     /// An error of the store. A fault may explain it.
     Store(StorageError),

@@ -46,25 +46,28 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         4 => double(seed, &mut trace),
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
-    let mut second = 0;
-    let violation = violation.or_else(|| {
-        contain(|| match seed % 16 {
-            0 => {
-                second = over_quic::play(seed);
-                None
-            }
-            1 | 9 => fleet::start_apart(seed, &mut second),
-            2 => fleet::vanish(seed, &mut second),
-            3 => fleet::cut_off(seed, &mut second),
-            5 => fleet::update_metadata(seed, &mut second),
-            6 | 7 | 10 | 11 => {
-                second = solo::play(seed);
-                None
-            }
-            _ => None,
-        })
-    });
-    Outcome { trace: trace ^ second, violation, ..Outcome::default() }
+    let mut extra_trace = 0;
+    let violation = violation.or_else(|| contain(|| play_extra(seed, &mut extra_trace)));
+    Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
+}
+
+/// Runs the second world of a seed, if it has one.
+fn play_extra(seed: u64, trace: &mut u64) -> Option<String> {
+    match seed % 16 {
+        0 => {
+            *trace = over_quic::play(seed);
+            None
+        }
+        1 | 9 => fleet::start_apart(seed, trace),
+        2 => fleet::vanish(seed, trace),
+        3 => fleet::cut_off(seed, trace),
+        5 => fleet::update_metadata(seed, trace),
+        6 | 7 | 10 | 11 => {
+            *trace = solo::play(seed);
+            None
+        }
+        _ => None,
+    }
 }
 
 /// Runs with draws from the bytes of a fuzzer. They decide what happens to the members. What happens to a single
@@ -126,12 +129,18 @@ fn finish(mut world: World, trace: &mut u64) -> Option<String> {
     make_peace(&mut world);
     let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, agrees);
     *trace = world.trace();
-    false_alarm(&world).or_else(|| took.is_none().then(|| describe(&world)))
+    if let Some(violation) = false_alarm(&world) {
+        return Some(violation);
+    }
+    took.is_none().then(|| describe(&world))
 }
 
 fn false_alarm(world: &World) -> Option<String> {
-    let report = world.told.first().filter(|_| !world.has_forged());
-    report.map(|report| format!("{report:?}, but no id is used twice"))
+    if world.has_forged() {
+        return None;
+    }
+    let report = world.told.first()?;
+    Some(format!("{report:?}, but no id is used twice"))
 }
 
 /// Clones the machine of a member that is stopped, and starts both.
@@ -194,12 +203,13 @@ fn part(seed: u64, trace: &mut u64) -> Option<String> {
     world.reunite();
     let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, is_whole_without_suspects);
     *trace = world.trace();
-    let dead = world.told.first();
-    let dead = dead.map(|told| format!("{:?} at {:?}", told.event, told.at));
-    dead.or_else(|| took.is_none().then(|| describe(&world)))
+    if let Some(death) = world.told.first() {
+        return Some(format!("{:?} at {:?}", death.event, death.at));
+    }
+    took.is_none().then(|| describe(&world))
 }
 
-/// Applies one random fault or event.
+/// Applies one random fault or event. The first three members are the seeds, so they neither crash nor leave.
 fn happen(world: &mut World, draws: &mut Stream) {
     let slots = world.slots();
     let member = below(draws, slots);
@@ -210,7 +220,8 @@ fn happen(world: &mut World, draws: &mut Stream) {
         3 => world.pause(member, Duration::from_millis(draws.between(100, 20_000))),
         4 => {
             for other in 0..slots {
-                world.set_side(other, u8::from(draws.chance(1, 3)));
+                let side = if draws.chance(1, 3) { 1 } else { 0 };
+                world.set_side(other, side);
             }
         }
         5 | 6 => world.reunite(),

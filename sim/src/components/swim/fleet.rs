@@ -36,7 +36,8 @@ pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
     // The further seeds are the addresses of hosts that do not exist, and rarely that of the first member.
-    let further = [99, 98, 0].into_iter().take([0, 0, 1, 2, 2, 3][between(&mut draws, 0, 5)]);
+    let further_count = [0, 0, 1, 2, 2, 3][between(&mut draws, 0, 5)];
+    let further = [99, 98, 0].into_iter().take(further_count);
     seeds.extend(further.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
     let undialable =
         (0..draws.below(2) * 10).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
@@ -80,10 +81,12 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
     let took =
         world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
     *trace = world.trace();
-    let wrong = world.deaths(..survivors).next();
-    let late =
-        || format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}");
-    wrong.map(|told| format!("{told:?}, but that member runs")).or_else(|| took.is_none().then(late))
+    if let Some(death) = world.deaths(..survivors).next() {
+        return Some(format!("{death:?}, but that member runs"));
+    }
+    took.is_none().then(|| {
+        format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}")
+    })
 }
 
 /// Cuts off one or two members, to which that looks like a mass failure.
@@ -111,10 +114,13 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
     world.reunite();
     world.run_for(longest);
     *trace = world.trace();
-    let wrong = world.deaths(few..).next();
-    let wrong = wrong.map(|told| format!("{told:?} after {few} of {members} were cut off for {lasts:?}"));
-    wrong
-        .or_else(|| (!is_whole(&world)).then(|| format!("no agreement {longest:?} after a cut of {lasts:?}")))
+    if let Some(death) = world.deaths(few..).next() {
+        return Some(format!("{death:?} after {few} of {members} were cut off for {lasts:?}"));
+    }
+    if !is_whole(&world) {
+        return Some(format!("no agreement {longest:?} after a cut of {lasts:?}"));
+    }
+    None
 }
 
 /// Lets all members replace their metadata again and again, with short and long values, while others join and restart.
@@ -133,7 +139,9 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     for round in 1..=12_u8 {
         for slot in 0..world.slots() {
             let length = [1, 64, 65, 200, 5000][between(&mut draws, 0, 4)];
-            if has_restarts && slot >= 3 && round % 4 == 1 && draws.chance(1, 8) {
+            let is_seed = slot < 3;
+            let may_restart = has_restarts && !is_seed && round % 4 == 1;
+            if may_restart && draws.chance(1, 8) {
                 world.restart_with(slot, vec![round; length]);
             } else {
                 world.tell(slot, Input::Describe(vec![round; length]));
@@ -151,20 +159,27 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     }
     let took = world.run_until_done(STEP, FETCH_MAX, has_all_metadata);
     *trace = world.trace();
-    let refuted = world.running().find(|(_, swim)| swim.stats().refutations > 0 && !has_restarts);
-    let refuted =
-        refuted.map(|(slot, _)| format!("member {slot} was accused because it changed its metadata"));
-    refuted.or_else(|| {
-        took.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
-    })
+    if !has_restarts && let Some((slot, _)) = world.running().find(|(_, swim)| swim.stats().refutations > 0) {
+        return Some(format!("member {slot} was accused because it changed its metadata"));
+    }
+    took.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
+}
+
+/// One process's view of the metadata of one member.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct MetadataView {
+    reader: usize,
+    reader_boot: u32,
+    owner: usize,
 }
 
 /// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous one.
-fn find_older_value(world: &World, read: &mut SortedMap<(usize, u32, usize), Option<u8>>) -> Option<String> {
+fn find_older_value(world: &World, read: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slots() {
             let value = swim.metadata(id_of(owner)).first().copied();
-            let before = read.insert((reader, swim.record().boot, owner), value).flatten();
+            let view = MetadataView { reader, reader_boot: swim.record().boot, owner };
+            let before = read.insert(view, value).flatten();
             // An answer of a restarted owner can overtake the last records of its previous process.
             let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
             if value < before && (value.is_none() || !has_restarted) {

@@ -28,8 +28,14 @@ struct World {
     draws: Stream,
     is_ipv6: bool,
     is_one_host: bool,
-    /// The running members, each with its metadata.
-    members: SortedMap<u8, (SwimNode, Vec<u8>)>,
+    /// The running members, by their numbers.
+    members: SortedMap<u8, Member>,
+}
+
+struct Member {
+    node: SwimNode,
+    /// The metadata that the others must see.
+    metadata: Vec<u8>,
 }
 
 /// Runs one seed, and returns the number of its datagrams.
@@ -69,13 +75,15 @@ impl World {
         let address = SocketAddr::new(ip, 7000 + u16::from(number));
         // A member with a wildcard asks the operating system about each address that is not a loopback one.
         let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.draws.chance(1, 2);
-        // A member with a wildcard also finds itself at this address.
-        let alias = (has_wildcard && !is_ipv6).then(|| format!("127.0.0.2:{}", address.port()));
-        let seeds = [EVERY_SOCKET].into_iter().chain(alias.as_deref());
+        let mut seeds = vec![EVERY_SOCKET.to_owned()];
+        if has_wildcard && !is_ipv6 {
+            // A member with a wildcard also finds itself at this address.
+            seeds.push(format!("127.0.0.2:{}", address.port()));
+        }
         SwimConfig {
             bind_addr: if has_wildcard { wildcard(address) } else { address },
             advertise_addr: Some(address),
-            known_peers: seeds.map(|name| name.parse().expect("a valid name")).collect(),
+            known_peers: seeds.iter().map(|name| name.parse().expect("a valid name")).collect(),
             cluster: "simulated".to_owned(),
             credentials: Some(credentials(Caller::Node(node_id(number.into())), 0)),
             ..SwimConfig::default()
@@ -93,15 +101,19 @@ impl World {
         match (self.members.remove(&number), self.draws.below(4)) {
             (None, _) => {
                 let config = self.config(number, self.is_ipv6);
-                self.members.insert(number, (self.start(config).expect("a member starts"), Vec::new()));
+                let node = self.start(config).expect("a member starts");
+                self.members.insert(number, Member { node, metadata: Vec::new() });
             }
             (Some(crashed), 0) => drop(crashed),
-            (Some((member, _)), 1) => member.leave().await.expect("a member leaves"),
-            (Some((member, old)), _) => {
+            (Some(member), 1) => member.node.leave().await.expect("a member leaves"),
+            (Some(mut member), _) => {
                 let new = vec![number; *pick(&mut self.draws, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
-                let is_accepted = member.set_metadata(new.clone()).await.is_ok();
+                let is_accepted = member.node.set_metadata(new.clone()).await.is_ok();
                 assert_eq!(is_accepted, new.len() <= METADATA_MAX, "metadata of {} bytes", new.len());
-                self.members.insert(number, (member, if is_accepted { new } else { old }));
+                if is_accepted {
+                    member.metadata = new;
+                }
+                self.members.insert(number, member);
             }
         }
         let agreement = async {
@@ -114,11 +126,11 @@ impl World {
 
     async fn agree(&self) -> bool {
         let mut agree = true;
-        for (observer, _) in self.members.values() {
+        for Member { node: observer, .. } in self.members.values() {
             let mut known = observer.members().await.expect("a member runs");
             known.retain(|member| !matches!(member.state, State::Dead | State::Left));
             agree &= known.len() == self.members.len();
-            for (member, metadata) in self.members.values() {
+            for Member { node: member, metadata } in self.members.values() {
                 agree &= known.iter().any(|it| it.record.id == member.id() && it.state == State::Alive);
                 agree &= observer.metadata(member.id()).await.is_ok_and(|found| found == *metadata);
             }
@@ -130,7 +142,7 @@ impl World {
         let credentials = self.config(1, self.is_ipv6).credentials;
         let config = SwimConfig { credentials, ..self.config(STRANGER + 1, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
-        let (first, second) = tokio::join!(events(&clone), events(&self.members[&1].0));
+        let (first, second) = tokio::join!(events(&clone), events(&self.members[&1].node));
         let is_reported = [first, second].concat().contains(&Event::IdConflict(clone.id()));
         // Only a third member can tell the two of each other.
         assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
@@ -158,7 +170,7 @@ impl World {
                 expected = Some(DialFailure::OtherCluster);
             }
             _ => {
-                let seed = self.members[&1].0.address().to_string().parse().expect("an address is a name");
+                let seed = self.members[&1].node.address().to_string().parse().expect("an address is a name");
                 config = SwimConfig { known_peers: vec![seed], ..other_family };
                 expected = Some(DialFailure::AddressFamily);
             }

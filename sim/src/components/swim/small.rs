@@ -221,13 +221,16 @@ impl Small {
     /// although it did not leave, or as dead without having been a suspect.
     fn judge(&self, member: usize, before: &Table, after: &Table) {
         for (other, (was, is)) in before.iter().zip(after).enumerate() {
-            let (Some(was), Some(is)) = (was, is) else { continue };
-            assert!(is >= was, "member {member} held {other} as {was:?}, and holds it as {is:?}");
-            let is_burial = is.1 == State::Dead && was.1 == State::Alive;
-            assert!(!is_burial, "member {member} holds {other} dead, and never suspected it");
-            let ends = was.1 == State::Left && is.1 != State::Left;
+            let Some(old) = was else { continue };
+            let Some(new) = is else { continue };
+            assert!(new >= old, "member {member} held {other} as {old:?}, and holds it as {new:?}");
+            let (old_epoch, old_state) = *old;
+            let (new_epoch, new_state) = *new;
+            let skips_suspicion = new_state == State::Dead && old_state == State::Alive;
+            assert!(!skips_suspicion, "member {member} holds {other} dead, and never suspected it");
+            let has_returned = old_state == State::Left && new_state != State::Left;
             assert!(
-                !ends || is.0.generation() > was.0.generation(),
+                !has_returned || new_epoch.generation() > old_epoch.generation(),
                 "member {member}: {other} has come back in the start that it had left in"
             );
         }
@@ -310,8 +313,8 @@ impl SmallWorld for Small {
             }
             Event::Describe(member) => {
                 self.left.words -= 1;
-                let words = vec![self.left.words];
-                self.step(member, |swim, now| swim.handle(now, Input::Describe(words)));
+                let metadata = vec![self.left.words];
+                self.step(member, |swim, now| swim.handle(now, Input::Describe(metadata)));
             }
             Event::Leave(member) => {
                 self.left.leaves -= 1;

@@ -101,7 +101,8 @@ pub fn is_whole(world: &World) -> bool {
     let running = world.running().count();
     let mut hashes = world.running().map(|(_, swim)| (swim.size(), swim.membership_hash()));
     let Some(first) = hashes.next() else { return true };
-    first.0 == running && hashes.all(|hash| hash == first)
+    let (size, _) = first;
+    size == running && hashes.all(|hash| hash == first)
 }
 
 /// Checks that the cluster is whole, and that the tables hold only members that are alive.

@@ -11,8 +11,9 @@ use crate::cluster::world::identities::node_id;
 use crate::components::clusters::host::{Host, Succession, address};
 
 const STEPS: usize = 12;
-/// Time after which the nodes that a recovery has left behind have met it, and the time in which they halt, in milliseconds.
-const MEETING: u64 = 1000;
+/// Time within which the nodes that a recovery has left behind contact the recovered cluster.
+const CONTACT_MILLIS: u64 = 1000;
+/// Time within which they halt after that.
 const HALTING: u64 = 7000;
 
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +120,7 @@ impl Operator<'_> {
         host
     }
 
-    /// Founds production with all of its members, or with one that the others join.
+    /// Bootstraps production with all of its members, or with one that the others join.
     fn found(&mut self) {
         let size = self.site.fleet.pick(&[3, 3, 3, 5]);
         self.last_id = self.site.fleet.pick(&[1, size]);
@@ -190,17 +191,18 @@ impl Operator<'_> {
         if self.site.places.is_taken {
             self.repair();
         }
-        let sleeper =
-            Some(self.draw_member()).filter(|it| *it != member && self.site.fleet.draws.chance(1, 3));
-        let sleeper = sleeper.filter(|it| !self.site.places.would_be_taken(&self.site.fleet, *it));
-        if let Some(sleeper) = sleeper {
-            self.site.stop_member(sleeper);
+        let other = self.draw_member();
+        let misses_removal = other != member
+            && self.site.fleet.draws.chance(1, 3)
+            && !self.site.places.would_be_taken(&self.site.fleet, other);
+        if misses_removal {
+            self.site.stop_member(other);
         }
         let retired = self.site.members[&member];
         self.remove(member);
-        if let Some(sleeper) = sleeper {
+        if misses_removal {
             self.drill(retired);
-            self.start(sleeper, self.site.members[&sleeper]);
+            self.start(other, self.site.members[&other]);
         }
     }
 
@@ -276,18 +278,18 @@ impl Operator<'_> {
         }
         // The members still count what they have seen, and tell each other.
         site.pass_millis(HALTING);
-        let mut resumed = 0;
+        let mut has_resumed = false;
         for (member, host) in site.members.clone() {
             site.stop_member(member);
-            resumed += u64::from(resume(site.fleet.hosts.get_mut(&host).expect("a member has a host")));
+            has_resumed |= resume(site.fleet.hosts.get_mut(&host).expect("a member has a host"));
         }
         for member in self.members() {
             self.start(member, self.site.members[&member]);
         }
-        self.site.marks.add(Mark::Displaced, resumed.min(1));
+        self.site.marks.add(Mark::Displaced, has_resumed.into());
         self.site.places = Places::default();
         self.site.check_service();
-        self.site.marks.add(Mark::ResumedProduction, resumed.min(1));
+        self.site.marks.add(Mark::ResumedProduction, has_resumed.into());
     }
 
     /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
@@ -343,16 +345,15 @@ impl Operator<'_> {
     /// Starts the lost nodes, and checks that they halt. They may be resumed, and must then halt again.
     fn bring_back(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
         let site = &mut *self.site;
-        for is_resumed in [false, true].into_iter().take(site.fleet.pick(&[1, 2])) {
+        let restarts = site.fleet.pick(&[1, 2]);
+        for restart in 0..restarts {
+            let is_resumed = restart > 0;
             for (host, mut node) in lost.clone() {
-                assert_eq!(
-                    resume(&mut node),
-                    is_resumed,
-                    "the disk of host {host} records why it has halted"
-                );
+                let had_halted = resume(&mut node);
+                assert_eq!(had_halted, is_resumed, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, node);
             }
-            site.pass_millis(MEETING);
+            site.pass_millis(CONTACT_MILLIS);
             let mut requests = Vec::new();
             for _ in 0..HALTING / 1000 {
                 requests
@@ -375,6 +376,6 @@ impl Operator<'_> {
 
 /// Undoes the halt of a superseded node. Returns whether it was one.
 fn resume(host: &mut Host) -> bool {
-    let batch = host.disk.recover().expect("memory does not fail").resume();
-    batch.is_some_and(|batch| host.disk.write(&batch).is_ok())
+    let Some(batch) = host.disk.recover().expect("memory does not fail").resume() else { return false };
+    host.disk.write(&batch).is_ok()
 }

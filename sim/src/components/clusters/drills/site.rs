@@ -1,4 +1,4 @@
-//! The hosts of production and of its test systems, and the rule that judges production.
+//! The hosts of production and of its test systems, and the checks of production.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl Site {
     pub(super) fn are_addresses_listed(&self) -> bool {
         self.serving_hosts().into_iter().all(|host| {
             let directory = self.fleet.node(host).cluster_state().directory();
-            // A founder that is not listed yet began on the host with its number.
+            // An initial member that is not listed yet began on the host with its number.
             let known =
                 |node: NodeId| directory.find(node).map_or(address(node.value()), |it| it.address.clone());
             self.members.iter().all(|(node, home)| known(*node) == address(*home))
@@ -139,12 +139,15 @@ impl Site {
         let mut request = None;
         let mut index = None;
         self.wait_for("it commits a command", |site| {
-            match request.map(|id| site.fleet.replies.get(&id)) {
-                Some(Some(Reply::Done { at, .. })) => index = Some(at.index),
-                Some(None) => {}
-                Some(Some(_)) | None => request = site.leader().map(|leader| site.fleet.propose(leader)),
+            if let Some(id) = request {
+                let Some(reply) = site.fleet.replies.get(&id) else { return false };
+                if let Reply::Done { at, .. } = reply {
+                    index = Some(at.index);
+                    return true;
+                }
             }
-            index.is_some()
+            request = site.leader().map(|leader| site.fleet.propose(leader));
+            false
         });
         self.wait_for("all of its nodes apply a command", |site| {
             site.serving_hosts().into_iter().all(|host| Some(site.fleet.processes.applied(host)) >= index)
@@ -158,9 +161,11 @@ impl Site {
                 "no member's place was taken, but host {host} has halted"
             );
             let node = self.fleet.node(host);
-            let is_elsewhere =
-                node.lineage().zip(self.production).is_some_and(|(theirs, ours)| theirs != ours);
-            assert!(!is_elsewhere, "the member on host {host} has entered another cluster");
+            if let Some(lineage) = node.lineage()
+                && let Some(production) = self.production
+            {
+                assert!(lineage == production, "the member on host {host} has entered another cluster");
+            }
         }
         let Some(leader) = self.leader() else { return };
         for (node, listing) in self.fleet.node(leader).cluster_state().directory().iter() {

@@ -1,4 +1,4 @@
-//! The stage of the scenarios: the simulated replicas, with scripted events instead of random ones.
+//! The fixture of the scenarios: the simulated replicas, with scripted events instead of random ones.
 
 use core::time::Duration;
 
@@ -103,7 +103,7 @@ impl Stage {
 
     /// Returns the values of the records in a node's log.
     pub(super) fn values(&self, node: u64) -> Vec<u64> {
-        self.world.hosts[place(node)].log.records.iter().map(|record| record.1).collect()
+        self.world.hosts[place(node)].log.records.iter().map(|record| record.value).collect()
     }
 
     fn commit_metadata(&mut self, command: Command) -> bool {
@@ -165,9 +165,9 @@ impl Stage {
         self.world.check();
     }
 
-    /// Replaces a disk with one that has only the records before the offset `left`.
-    pub(super) fn lose_disk(&mut self, node: u64, left: u64) {
-        self.world.lose_disk_but(place(node), left);
+    /// Replaces a disk with one that has only the records before the offset `end`.
+    pub(super) fn lose_disk(&mut self, node: u64, end: u64) {
+        self.world.lose_disk_but(place(node), end);
     }
 
     /// Restarts a process, registers it and unfences it.
@@ -182,6 +182,7 @@ impl Stage {
         self.deaf.push(node);
     }
 
+    /// Lets a node receive metadata again.
     pub(super) fn can_hear(&mut self, node: u64) {
         self.deaf.retain(|deaf| *deaf != node);
     }
@@ -199,7 +200,7 @@ impl Stage {
     pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
         self.world.produce(place(node), acks, 1, PATIENCE);
         self.world.check();
-        self.world.values
+        self.world.last_value
     }
 
     /// Writes a record that all replicas in sync must acknowledge, and returns its value.

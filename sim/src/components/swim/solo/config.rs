@@ -12,11 +12,17 @@ use crate::kit::runtime::choice::pick;
 pub(super) fn draw(draws: &mut Stream) -> Config {
     let policies = [IdConflictPolicy::KeepNewest, IdConflictPolicy::KeepOldest, IdConflictPolicy::Report];
     loop {
-        let [awareness, confirmation, buddy, stall, stream_ping, doubt] =
-            [(); 6].map(|()| draws.chance(2, 3));
+        let caution = Caution {
+            awareness: draws.chance(2, 3),
+            confirmation: draws.chance(2, 3),
+            buddy: draws.chance(2, 3),
+            stall: draws.chance(2, 3),
+            stream_ping: draws.chance(2, 3),
+            doubt: draws.chance(2, 3),
+        };
         let config = Config {
             timing: draw_timing(draws),
-            caution: Caution { awareness, confirmation, buddy, stall, stream_ping, doubt },
+            caution,
             metadata: vec![1; *pick(draws, &[0, 64, METADATA_MAX, METADATA_MAX + 1])],
             id_conflict: *pick(draws, &policies),
             datagram_max: *pick(draws, &[511, 512, 1160, 65_000, 65_001]),
@@ -24,11 +30,11 @@ pub(super) fn draw(draws: &mut Stream) -> Config {
             ..Config::new(id_of(0), "swim".parse().expect("a name"), address_of(0), 1)
         };
         let timing = config.timing;
-        let is_valid = config.metadata.len() <= METADATA_MAX
-            && (512..=65_000).contains(&config.datagram_max)
-            && timing.period >= Duration::from_millis(10)
-            && (Duration::from_nanos(1)..timing.period).contains(&timing.probe_timeout)
-            && timing.helpers <= 64;
+        let has_valid_sizes =
+            config.metadata.len() <= METADATA_MAX && (512..=65_000).contains(&config.datagram_max);
+        let has_valid_times = timing.period >= Duration::from_millis(10)
+            && (Duration::from_nanos(1)..timing.period).contains(&timing.probe_timeout);
+        let is_valid = has_valid_sizes && has_valid_times && timing.helpers <= 64;
         assert_eq!(config.validate().is_ok(), is_valid, "validation of {timing:?} and the sizes");
         if is_valid {
             return config;

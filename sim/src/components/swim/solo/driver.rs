@@ -17,6 +17,9 @@ use super::peers::{Peers, WALL, first_record};
 use crate::components::swim::world::{NARRATES, id_of};
 use crate::kit::runtime::choice::pick;
 
+/// Position of the sequence number in a datagram.
+const SEQUENCE_BYTES: core::ops::Range<usize> = 38..42;
+
 /// A request of the member that has no response yet.
 pub(super) struct Call {
     pub(super) id: CallId,
@@ -115,9 +118,11 @@ impl Driver {
         let kind = Kind::of_datagram(&bytes);
         assert!(bytes.len() <= self.config.datagram_max, "a datagram has {} bytes", bytes.len());
         assert_ne!(to.address.port(), 0, "{kind:?} is sent to an unknown address");
-        if let (Some(Kind::Ping), Some(id)) = (kind, to.id) {
+        if kind == Some(Kind::Ping)
+            && let Some(id) = to.id
+        {
             self.peers.pinged = id;
-            self.peers.sequence.copy_from_slice(&bytes[38..42]);
+            self.peers.sequence.copy_from_slice(&bytes[SEQUENCE_BYTES]);
         }
         self.parser.handle(Instant::ORIGIN, Input::Datagram { from: self.config.id, via: to.address, bytes });
         assert!(self.parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
@@ -128,7 +133,8 @@ impl Driver {
             println!("{} -> {event:?}", self.now);
         }
         if let Event::Joined(id) | Event::Rejoined(id) = event {
-            assert!(self.live.insert(id), "{event:?} for a live member");
+            let is_new = self.live.insert(id);
+            assert!(is_new, "{event:?} for a live member");
         } else if let Event::Dead(id) | Event::Left(id) = event
             && id != self.config.id
         {

@@ -1,4 +1,4 @@
-//! Runs one member with a drawn configuration among peers that say anything.
+//! Runs one member with a drawn configuration among peers that send arbitrary messages.
 //!
 //! The peers use IPv4 and IPv6, and send arbitrary claims, invalid datagrams and floods. The member must drop exactly the
 //! invalid datagrams, respond once to each request, stay within its limits, and report events that agree with its
@@ -117,7 +117,10 @@ impl Driver {
     /// Responds to the latest open request, sometimes as the wrong member.
     fn respond(&mut self) {
         let Some(call) = self.calls.pop() else { return };
-        let from = call.to.id.filter(|_| self.peers.draws.chance(7, 8)).unwrap_or_else(|| self.peers.other());
+        let from = match call.to.id {
+            Some(id) if self.peers.draws.chance(7, 8) => id,
+            _ => self.peers.other(),
+        };
         let answer = self.peers.answer(&self.swim, &call.question);
         self.handle(Input::Answered { call: call.id, from, answer });
     }
@@ -138,7 +141,7 @@ impl Driver {
         assert_eq!(self.swim.record().epoch > before.epoch, is_staying && is_change, "change of {before:?}");
     }
 
-    /// Sends more of one thing at once than the member has room for.
+    /// Sends more of one thing at once than the member has capacity for.
     fn flood(&mut self) {
         let source = first_record(self.peers.other());
         self.check();

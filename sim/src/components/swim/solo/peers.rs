@@ -1,4 +1,4 @@
-//! Draws what the peers of a member say. It has its own encoder of datagrams.
+//! Draws the messages of a member's peers. It has its own encoder of datagrams.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -45,7 +45,7 @@ pub(super) fn first_record(id: NodeId) -> Record {
         address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
     }
     let epoch = Epoch::new(u64::from(WALL) << 32);
-    let zone = u16::from(id.value() < 8);
+    let zone = if id.value() < 8 { 1 } else { 0 };
     Record { id, epoch, address, boot: 1, zone, metadata_version: 0, metadata_hash: 0 }
 }
 
@@ -129,7 +129,8 @@ impl Peers {
     pub(super) fn datagram(&mut self, source: &Record, kind: Kind, claims: &[(State, Record)]) -> Vec<u8> {
         let mut bytes = b"Rv\x01\0".to_vec();
         bytes.extend(&xxh3_64(b"swim").to_le_bytes()[..4]);
-        bytes.extend((0..).zip(KINDS).find_map(|(number, known): (u8, _)| (known == kind).then_some(number)));
+        let number = KINDS.iter().position(|known| *known == kind).expect("all kinds are listed");
+        bytes.push(u8::try_from(number).expect("a few kinds"));
         bytes.push(*pick(&mut self.draws, &[0, 1, 2]));
         bytes.extend(source.id.value().to_le_bytes());
         bytes.extend(source.epoch.value().to_le_bytes());
@@ -165,7 +166,7 @@ fn encode_claim(source: &Record, state: State, record: &Record) -> Vec<u8> {
             push_varint(&mut bytes, record.zone.into());
             push_varint(&mut bytes, record.metadata_version);
             bytes.extend(record.metadata_hash.to_le_bytes());
-            record.address.is_ipv6().into()
+            if record.address.is_ipv6() { 1 } else { 0 }
         }
         State::Suspect => {
             bytes.extend(source.id.value().to_le_bytes());

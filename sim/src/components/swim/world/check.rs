@@ -11,24 +11,23 @@ impl World {
         let Some(swim) = &self.slots[member].swim else { return };
         swim.assert_invariants();
         for seen in swim.members() {
-            let key = (member, seen.record.id);
-            let now = (seen.record.epoch.value(), seen.state);
-            if let Some(before) = self.before.insert(key, now) {
-                assert!(now >= before, "member {member} held {} as {before:?}, then as {now:?}", key.1);
-                let returns = !before.1.is_live() && now.1.is_live();
-                assert!(!returns || now.0 > before.0, "{} came back without a word of its own", key.1);
-                let left = before.1 == State::Left && now.1.is_live();
-                assert!(
-                    !left || now.0 >> 32 > before.0 >> 32,
-                    "{} came back in the life that it left",
-                    key.1
-                );
+            let id = seen.record.id;
+            let epoch = seen.record.epoch.value();
+            let now = (epoch, seen.state);
+            if let Some(before) = self.before.insert((member, id), now) {
+                assert!(now >= before, "member {member} held {id} as {before:?}, then as {now:?}");
+                let (old_epoch, old_state) = before;
+                let has_returned = !old_state.is_live() && seen.state.is_live();
+                assert!(!has_returned || epoch > old_epoch, "{id} came back without a word of its own");
+                let has_rejoined = old_state == State::Left && seen.state.is_live();
+                // The upper half of an epoch is its generation.
+                let is_new_generation = epoch >> 32 > old_epoch >> 32;
+                assert!(!has_rejoined || is_new_generation, "{id} came back in the life that it left");
             }
-            if let Some(minted) = self.minted(seen.record.id) {
+            if let Some(highest) = self.minted(id) {
                 assert!(
-                    now.0 <= minted || self.has_forged,
-                    "member {member} holds an epoch that {} never minted",
-                    key.1
+                    epoch <= highest || self.has_forged,
+                    "member {member} holds an epoch that {id} never minted"
                 );
             }
         }
@@ -38,12 +37,15 @@ impl World {
     fn minted(&self, id: NodeId) -> Option<u64> {
         let clones = self.clones.iter().filter(|clone| self.slots[**clone].id == id);
         let slots = [slot_of(id)].into_iter().chain(clones.copied()).filter_map(|slot| self.slots.get(slot));
-        let runs = slots.clone().any(|slot| slot.swim.is_some());
+        let is_running = slots.clone().any(|slot| slot.swim.is_some());
+        if !is_running {
+            return None;
+        }
         // A process that lost its memory may begin below the epoch of the process before it.
         let highest = slots.map(|slot| {
             let now = slot.swim.as_ref().map_or(0, |swim| swim.record().epoch.value());
             now.max(slot.minted_before)
         });
-        highest.max().filter(|_| runs)
+        highest.max()
     }
 }

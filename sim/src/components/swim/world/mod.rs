@@ -69,9 +69,15 @@ struct Slot {
     socket: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
     appetite: usize,
-    /// Requests of other members that it has not answered yet: the requester, and the ID of the call there.
-    asked: SortedMap<CallId, (usize, CallId)>,
+    /// Requests of other members that it has not answered yet.
+    asked: SortedMap<CallId, RemoteCall>,
     next_call: u64,
+}
+
+/// A request as its requester knows it.
+struct RemoteCall {
+    asker: usize,
+    call: CallId,
 }
 
 /// Event that a member reported to its application.
@@ -117,6 +123,7 @@ pub struct World {
     pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
+    /// The epoch and the state that each observer last held about each member.
     before: SortedMap<(usize, NodeId), (u64, State)>,
     /// Number of events so far.
     pub events: u64,
@@ -320,7 +327,7 @@ impl World {
     /// Crashes a member.
     pub fn crash(&mut self, member: usize) {
         let asked = core::mem::take(&mut self.slots[member].asked);
-        for (asker, call) in asked.into_values() {
+        for RemoteCall { asker, call } in asked.into_values() {
             self.unanswered(asker, call);
         }
         let last = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
@@ -383,8 +390,10 @@ impl World {
         loop {
             let event = self.queue.next_at();
             let timer = self.timers.first().filter(|(at, _)| event.is_none_or(|event| *at <= event));
-            let next = timer.map_or(event, |(at, _)| Some(at)).filter(|at| *at <= end.as_nanos());
-            let Some(next) = next else { break };
+            let Some(next) = timer.map(|(at, _)| at).or(event) else { break };
+            if next > end.as_nanos() {
+                break;
+            }
             self.now = Instant::from_nanos(next);
             self.events += 1;
             if let Some((_, member)) = timer {
@@ -498,7 +507,7 @@ impl World {
             MemberEvent::Asked { asker, call, mut input } => {
                 let own = CallId(slot.next_call);
                 slot.next_call += 1;
-                slot.asked.insert(own, (asker, call));
+                slot.asked.insert(own, RemoteCall { asker, call });
                 if let Input::Asked { call, .. } = &mut *input {
                     *call = own;
                 }
@@ -542,7 +551,7 @@ impl World {
                 }
             }
             Output::Answer { call, answer } => {
-                let Some((asker, call)) = self.slots[member].asked.remove(&call) else { return };
+                let Some(RemoteCall { asker, call }) = self.slots[member].asked.remove(&call) else { return };
                 let input = Input::Answered { call, from: self.slots[member].id, answer };
                 if self.sides[member] == self.sides[asker] {
                     let at = self.now + self.latency() * 2;
@@ -578,7 +587,8 @@ impl World {
     /// Returns the slot that is reached at an address, if there is a path.
     fn path(&self, from: usize, to: Target) -> Option<usize> {
         let other = *self.tenants.get(slot_at(to.address)?)?;
-        (self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other))).then_some(other)
+        let is_reachable = self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other));
+        is_reachable.then_some(other)
     }
 
     fn send(&mut self, member: usize, to: Target, mut bytes: Vec<u8>) {
@@ -589,9 +599,12 @@ impl World {
         let latency = self.latency();
         let fits = bytes.len() <= self.setting.longest;
         let from = self.slots[member].id;
+        let Some(other) = other else { return };
         // Members reject a connection with their own certificate.
-        let is_refused = other.is_some_and(|other| self.slots[other].id == from);
-        let Some(other) = other.filter(|_| !is_lost && fits && !is_refused) else { return };
+        let is_refused = self.slots[other].id == from;
+        if is_lost || !fits || is_refused {
+            return;
+        }
         if let Some(ppm) = self.ingress_loss_ppm.get(&other)
             && self.network.chance(*ppm, 1_000_000)
         {

@@ -5,27 +5,33 @@
 //! so that the compared timers are adjacent in memory. The order of two timers with the same time follows from the
 //! order of the earlier calls.
 
-/// Place of a member that has no timer.
+/// Position of a member that has no timer.
 const NOWHERE: usize = usize::MAX;
 const BRANCHES: usize = 4;
+
+#[derive(Clone, Copy)]
+struct Timer {
+    at: u64,
+    member: usize,
+}
 
 /// The timers, ordered by their time in nanoseconds.
 #[derive(Default)]
 pub(super) struct Timers {
-    heap: Vec<(u64, usize)>,
-    /// Place of each member's timer in the heap.
+    heap: Vec<Timer>,
+    /// Position of each member's timer in the heap.
     places: Vec<usize>,
 }
 
 impl Timers {
     /// Returns the time and the member of the next timer. The timer remains until it is reset or cleared.
     pub(super) fn first(&self) -> Option<(u64, usize)> {
-        self.heap.first().copied()
+        self.heap.first().map(|timer| (timer.at, timer.member))
     }
 
     /// Returns the time of a member's timer.
     pub(super) fn of(&self, member: usize) -> Option<u64> {
-        self.heap.get(*self.places.get(member)?).map(|(at, _)| *at)
+        self.heap.get(*self.places.get(member)?).map(|timer| timer.at)
     }
 
     /// Sets or resets the timer of a member.
@@ -35,9 +41,9 @@ impl Timers {
         }
         if self.places[member] == NOWHERE {
             self.places[member] = self.heap.len();
-            self.heap.push((at, member));
+            self.heap.push(Timer { at, member });
         }
-        self.heap[self.places[member]].0 = at;
+        self.heap[self.places[member]].at = at;
         self.mend(self.places[member]);
     }
 
@@ -51,10 +57,10 @@ impl Timers {
         }
     }
 
-    /// Moves the timer at a place up or down until the heap is in order again.
+    /// Moves the timer at a position up or down until the heap is in order again.
     fn mend(&mut self, mut place: usize) {
         let timer = self.heap[place];
-        while place > 0 && timer.0 < self.heap[(place - 1) / BRANCHES].0 {
+        while place > 0 && timer.at < self.heap[(place - 1) / BRANCHES].at {
             let above = (place - 1) / BRANCHES;
             self.put(place, self.heap[above]);
             place = above;
@@ -62,8 +68,8 @@ impl Timers {
         loop {
             let first = place * BRANCHES + 1;
             let end = (first + BRANCHES).min(self.heap.len());
-            let Some(least) = (first..end).min_by_key(|place| self.heap[*place].0) else { break };
-            if timer.0 <= self.heap[least].0 {
+            let Some(least) = (first..end).min_by_key(|place| self.heap[*place].at) else { break };
+            if timer.at <= self.heap[least].at {
                 break;
             }
             self.put(place, self.heap[least]);
@@ -72,9 +78,9 @@ impl Timers {
         self.put(place, timer);
     }
 
-    fn put(&mut self, place: usize, timer: (u64, usize)) {
+    fn put(&mut self, place: usize, timer: Timer) {
         self.heap[place] = timer;
-        self.places[timer.1] = place;
+        self.places[timer.member] = place;
     }
 }
 
