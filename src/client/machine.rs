@@ -514,7 +514,7 @@ mod tests {
         tickets.collect()
     }
 
-    fn handle_result() -> Reply {
+    fn done() -> Reply {
         let at = Position { index: LogIndex::new(9), term: Term::new(2) };
         Reply::Done { at, answer: Bytes::new() }
     }

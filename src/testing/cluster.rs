@@ -526,7 +526,7 @@ mod tests {
         let mut cluster = unstarted();
         let start = tokio::spawn(core::future::pending());
         start.abort();
-        cluster.starting = Some((1, start));
+        cluster.starting = Some(PendingStart { id: 1, task: start });
         let result = cluster.finish_start().await;
         assert_matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled }));
     }
@@ -534,7 +534,7 @@ mod tests {
     #[tokio::test]
     async fn wait_for_a_leader_times_out() {
         let cluster = unstarted();
-        tokio::time::wait();
+        tokio::time::pause();
         let error = cluster.leader().await.unwrap_err();
         assert_eq!(error.to_string(), "the connected nodes [] have no leader after 30 s");
     }

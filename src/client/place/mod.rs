@@ -419,8 +419,8 @@ impl Place {
 
     /// Applies changes to the known queue, until the participant may proceed.
     fn apply_changes(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
-        let mut changes = changes.changes.into_iter().peekable();
-        while let Some(change) = changes.next() {
+        let mut remaining = changes.changes.into_iter().peekable();
+        while let Some(change) = remaining.next() {
             self.entries.retain(|(key, _)| *key != change.key);
             let after = change.after.filter(is_place);
             if let Some(entry) = after {
@@ -428,7 +428,7 @@ impl Place {
                 self.entries.insert(position, (change.key, entry));
             }
             // The changes of one log entry are atomic. The next one may delete this participant.
-            if changes.peek().is_some_and(|next| next.at == change.at) {
+            if remaining.peek().is_some_and(|next| next.at == change.at) {
                 continue;
             }
             self.check_queue(changes.until)?;
