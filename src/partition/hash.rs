@@ -28,23 +28,23 @@ pub enum PlacementVersion {
 }
 
 /// Maximum number of bytes that are hashed in addition to the name.
-const BESIDE: usize = 2 + 4 + 4;
+const OVERHEAD_BYTES: usize = 2 + 4 + 4;
 /// Maximum length in bytes of a name that is hashed without a heap allocation. The input then fits into one cache line.
-const SHORT: usize = 64 - BESIDE;
+const SHORT_NAME_BYTES: usize = 64 - OVERHEAD_BYTES;
 /// 2^64 divided by the golden ratio: multiples of it are far apart.
-const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Returns the key of a partition, for lookups in a [`HashRing`](super::HashRing) or a
 /// [`Rendezvous`](super::Rendezvous).
 #[must_use]
 pub fn key(topic: &str, partition: u32) -> u64 {
-    tagged(*b"P1", topic.as_bytes(), partition.to_le_bytes())
+    hash_tagged(*b"P1", topic.as_bytes(), partition.to_le_bytes())
 }
 
 /// Returns the hash of a node ID.
 #[must_use]
 pub fn node(id: &str) -> u64 {
-    tagged(*b"N1", id.as_bytes(), [])
+    hash_tagged(*b"N1", id.as_bytes(), [])
 }
 
 /// Returns the partition for a record key in a topic with `partitions` partitions, or 0 if `partitions` is 0.
@@ -63,7 +63,7 @@ pub fn place(key: u64) -> u64 {
 /// Returns the position of point `number` of a node on the ring.
 #[must_use]
 pub fn point(node: u64, number: u32) -> u64 {
-    fmix64(node ^ u64::from(number).wrapping_mul(GOLDEN))
+    fmix64(node ^ u64::from(number).wrapping_mul(GOLDEN_RATIO))
 }
 
 /// Returns the score of a node for a key (Thaler and Ravishankar 1998: highest random weight).
@@ -81,13 +81,13 @@ fn fmix64(mut bits: u64) -> u64 {
     bits ^ (bits >> 33)
 }
 
-fn tagged<const N: usize>(tag: [u8; 2], name: &[u8], rest: [u8; N]) -> u64 {
+fn hash_tagged<const N: usize>(tag: [u8; 2], name: &[u8], rest: [u8; N]) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
     let length = saturating_u32(name.len()).to_le_bytes();
-    if name.len() > SHORT {
+    if name.len() > SHORT_NAME_BYTES {
         return xxh3_64(&[&tag[..], &length, name, &rest].concat());
     }
-    let mut bytes = [0; SHORT + BESIDE];
+    let mut bytes = [0; SHORT_NAME_BYTES + OVERHEAD_BYTES];
     bytes[..2].copy_from_slice(&tag);
     bytes[2..6].copy_from_slice(&length);
     let end = 6 + name.len();
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn short_and_long_names_are_hashed_alike() {
-        for length in [0, 1, SHORT - 1, SHORT, SHORT + 1, 1000] {
+        for length in [0, 1, SHORT_NAME_BYTES - 1, SHORT_NAME_BYTES, SHORT_NAME_BYTES + 1, 1000] {
             let topic = "t".repeat(length);
             let mut bytes = b"P1".to_vec();
             bytes.extend(u32::try_from(length).unwrap().to_le_bytes());

@@ -8,7 +8,7 @@
 use crate::base::primitives::to_usize;
 
 /// Number of fractional bits of a logarithm.
-const FRACTION: u32 = 48;
+const FRACTION_BITS: u32 = 48;
 /// Number of steps in the table.
 const STEPS: usize = 256;
 /// Number of bits that select a step.
@@ -26,7 +26,7 @@ const fn table() -> [u64; STEPS + 1] {
         argument += 1 << (32 - STEP_BITS);
         step += 1;
     }
-    table[STEPS] = 1 << FRACTION;
+    table[STEPS] = 1 << FRACTION_BITS;
     table
 }
 
@@ -38,7 +38,7 @@ const fn log2_of_mantissa(argument: u64) -> u64 {
     let mut mantissa = widen(argument) << 30;
     let mut result = 0;
     let mut bit = 0;
-    while bit < FRACTION {
+    while bit < FRACTION_BITS {
         mantissa = (mantissa * mantissa) >> 62;
         result <<= 1;
         if mantissa >> 63 != 0 {
@@ -61,22 +61,22 @@ const fn widen(value: u64) -> u128 {
 pub(super) fn negative_log2(hash: u64) -> u64 {
     let zeros = hash.leading_zeros();
     if zeros == u64::BITS {
-        return 65 << FRACTION;
+        return 65 << FRACTION_BITS;
     }
     // The shift removes the leading one. The rest is the fraction of a number from 1 to below 2.
     let fraction = (hash << zeros) << 1;
     let step = to_usize(fraction >> (u64::BITS - STEP_BITS));
-    let within = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION));
+    let within = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION_BITS));
     let rise = u128::from(TABLE[step + 1] - TABLE[step]);
-    let line = u64::try_from((rise * within) >> FRACTION).expect("less than one step");
-    (u64::from(zeros + 1) << FRACTION) - (TABLE[step] + line)
+    let interpolated = u64::try_from((rise * within) >> FRACTION_BITS).expect("less than one step");
+    (u64::from(zeros + 1) << FRACTION_BITS) - (TABLE[step] + interpolated)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ONE: u64 = 1 << FRACTION;
+    const ONE: u64 = 1 << FRACTION_BITS;
 
     #[test]
     fn powers_of_two_are_exact() {

@@ -46,7 +46,7 @@ pub enum AssignError {
 /// Nodes that are draining, or for which `is_given_up` returns `true`, are marked for evacuation.
 #[must_use]
 pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<PlanNode> {
-    let seen = metadata.nodes().map(|(id, record)| PlanNode {
+    let nodes = metadata.nodes().map(|(id, record)| PlanNode {
         weight: record.weight,
         rack: record.rack.clone(),
         standing: match record.state {
@@ -56,7 +56,7 @@ pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<P
         },
         ..PlanNode::new(id)
     });
-    seen.collect()
+    nodes.collect()
 }
 
 /// Returns all partitions as planner input.
@@ -92,9 +92,9 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
     let racks = Racks::of(metadata);
     plan.changes.retain(|change| {
         let Some(topic) = metadata.topic(change.partition.topic) else { return false };
-        let fewest = change.from.len().min(usize::from(topic.spec.replicas));
-        let crowds = racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
-        change.to.len() >= fewest.max(usize::from(topic.spec.min_in_sync)) && !crowds
+        let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
+        let crowds_a_rack = racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
+        change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync)) && !crowds_a_rack
     });
     Ok(plan)
 }
@@ -118,7 +118,7 @@ pub fn assign(
     if usize::try_from(total).is_ok_and(|total| total > PARTITIONS_MAX) {
         return Err(AssignError::TooMany(total));
     }
-    let mut nodes = takers(metadata, replicas)?;
+    let mut nodes = recipients(metadata, replicas)?;
     for node in &mut nodes {
         node.burden = to_u64(metadata.replica_count(node.id));
     }
@@ -137,17 +137,17 @@ pub fn assign(
 }
 
 /// Returns the nodes that get the replicas of new partitions.
-fn takers(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, AssignError> {
-    let mut takers = nodes(metadata, |_| false);
-    takers.retain(|node| node.standing != PlanNodeState::Leaves);
+fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, AssignError> {
+    let mut recipients = nodes(metadata, |_| false);
+    recipients.retain(|node| node.standing != PlanNodeState::Leaves);
     let mut inactive: Vec<PlanNode> =
-        takers.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
-    let missing = usize::from(replicas).saturating_sub(takers.len());
+        recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
+    let missing = usize::from(replicas).saturating_sub(recipients.len());
     if missing > inactive.len().min(metadata.inactive_max(replicas)) {
-        return Err(AssignError::TooFewNodes { replicas, nodes: takers.len() });
+        return Err(AssignError::TooFewNodes { replicas, nodes: recipients.len() });
     }
     inactive.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
     let restarting = inactive.into_iter().take(missing);
-    takers.extend(restarting.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
-    Ok(takers)
+    recipients.extend(restarting.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
+    Ok(recipients)
 }

@@ -78,7 +78,7 @@ pub struct OpaqueBatch {
 }
 
 /// First bytes of an opaque batch after the checksum.
-const OPAQUE: [u8; 4] = [u8::MAX; 4];
+const OPAQUE_MARK: [u8; 4] = [u8::MAX; 4];
 /// Length of everything before the bytes of an opaque batch.
 const OPAQUE_HEADER_BYTES: usize = 17;
 
@@ -94,7 +94,7 @@ impl OpaqueBatch {
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
         bytes.put_u64_le(0);
-        bytes.put_slice(&OPAQUE);
+        bytes.put_slice(&OPAQUE_MARK);
         bytes.put_u8(self.format);
         bytes.put_u32_le(self.count);
         bytes.put_slice(&self.bytes);
@@ -118,7 +118,7 @@ impl OpaqueBatch {
 
 /// Returns the format and the count of an opaque batch.
 pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
-    let (format, rest) = bytes.get(8..)?.strip_prefix(&OPAQUE)?.split_first()?;
+    let (format, rest) = bytes.get(8..)?.strip_prefix(&OPAQUE_MARK)?.split_first()?;
     Some((*format, u32::from_le_bytes(*rest.first_chunk()?)))
 }
 
@@ -253,7 +253,7 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
 }
 
 /// Checks that the bytes contain exactly `count` records, without decoding them.
-pub(super) fn holds(bytes: &Bytes, count: u32) -> Result<(), RecordsError> {
+pub(super) fn check_count(bytes: &Bytes, count: u32) -> Result<(), RecordsError> {
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
     }
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(bytes.len(), 8 + records().iter().map(length).sum::<usize>());
         assert_eq!(decode(&bytes, 3), Ok(records()));
         assert_eq!(decode(&bytes, 2), Ok(records()[..2].to_vec()), "a log may end within a batch");
-        assert_eq!(holds(&bytes, 3), Ok(()));
+        assert_eq!(check_count(&bytes, 3), Ok(()));
         assert_eq!(decode(&encode(&[]), 0), Ok(Vec::new()));
     }
 
@@ -311,7 +311,7 @@ mod tests {
     fn corrupt_bytes_are_rejected() {
         let bytes = encode(&records());
         for count in [0, 2, 4, u32::MAX] {
-            assert_eq!(holds(&bytes, count), Err(RecordsError::Count));
+            assert_eq!(check_count(&bytes, count), Err(RecordsError::Count));
         }
         assert_eq!(decode(&bytes, 4), Err(RecordsError::Count));
         for bit in 0..bytes.len() * 8 {
@@ -320,7 +320,7 @@ mod tests {
             assert_eq!(decode(&changed.into(), 3), Err(RecordsError::Checksum));
         }
         for length in 0..bytes.len() {
-            assert!(holds(&bytes.slice(..length), 3).is_err());
+            assert!(check_count(&bytes.slice(..length), 3).is_err());
         }
     }
 
@@ -333,6 +333,6 @@ mod tests {
         body[..8].copy_from_slice(&checksum.to_le_bytes());
         let bytes = Bytes::from(body);
         assert_eq!(decode(&bytes, 1), Err(RecordsError::Count));
-        assert_eq!(holds(&bytes, 1), Err(RecordsError::Count));
+        assert_eq!(check_count(&bytes, 1), Err(RecordsError::Count));
     }
 }

@@ -36,9 +36,9 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     /// Compares two candidates: the better one is greater. A tie goes to the smaller ID.
     fn order(&self, other: &Candidate<'_>) -> Ordering {
-        let mine = u128::from(self.cost) * u128::from(other.node.weight);
-        let theirs = u128::from(other.cost) * u128::from(self.node.weight);
-        let by_cost = theirs.cmp(&mine);
+        let own_cost = u128::from(self.cost) * u128::from(other.node.weight);
+        let other_cost = u128::from(other.cost) * u128::from(self.node.weight);
+        let by_cost = other_cost.cmp(&own_cost);
         by_cost.then(self.score.cmp(&other.score)).then_with(|| other.node.id.cmp(&self.node.id))
     }
 }
@@ -110,7 +110,7 @@ impl Rendezvous {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();
         candidates.sort_unstable_by(|a, b| b.order(a));
         let mut chosen: Vec<Candidate<'_>> = Vec::new();
-        let mut passed: Vec<Candidate<'_>> = Vec::new();
+        let mut skipped: Vec<Candidate<'_>> = Vec::new();
         for candidate in candidates {
             if chosen.len() == count {
                 break;
@@ -118,12 +118,12 @@ impl Rendezvous {
             let is_taken =
                 |other: &Candidate<'_>| other.node.rack.is_some() && other.node.rack == candidate.node.rack;
             if policy == RackPolicy::Spread && chosen.iter().any(is_taken) {
-                passed.push(candidate);
+                skipped.push(candidate);
             } else {
                 chosen.push(candidate);
             }
         }
-        chosen.into_iter().chain(passed).take(count).map(|candidate| candidate.node.id.as_str()).collect()
+        chosen.into_iter().chain(skipped).take(count).map(|candidate| candidate.node.id.as_str()).collect()
     }
 
     fn candidates(&self, key: u64) -> impl Iterator<Item = Candidate<'_>> {

@@ -42,11 +42,11 @@ use crate::base::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
-/// Divisor for chunks of up to [`SMALL_BYTES`] and [`STEP`] seconds, so that a short log has no chunk for each small batch.
+/// Divisor for chunks of up to [`SMALL_BYTES`] and [`CLOCK_SKEW_MAX`] seconds, so that a short log has no chunk for each small batch.
 const SMALL_DIVISOR: u32 = 16;
 const SMALL_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
-pub(super) const STEP: u32 = 60;
+pub(super) const CLOCK_SKEW_MAX: u32 = 60;
 
 /// The retention policy of a topic, which applies to each of its partitions separately.
 ///
@@ -105,7 +105,7 @@ struct Chunk {
     /// Lowest of the earlier timestamps that are far above its own, or zero if there is none.
     contradicted_by: WallSeconds,
     /// Time since which this process has all of it.
-    known: Option<Instant>,
+    received_at: Option<Instant>,
 }
 
 impl Chunks {
@@ -124,21 +124,24 @@ impl Chunks {
         let bytes = u64::from(length);
         let began = time;
         let latest = written;
-        let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
+        let new = Chunk { first, end, bytes, began, latest, contradicted_by, received_at: None };
         let falls = time < self.last;
-        self.note_times(&new);
+        self.record_times(&new);
         self.bytes += bytes;
-        let most = share(self.bytes, SMALL_BYTES);
-        let span = share(self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0).into(), STEP.into());
-        let joins = |last: &&mut Chunk| {
+        let bytes_max = chunk_limit(self.bytes, SMALL_BYTES);
+        let span = chunk_limit(
+            self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0).into(),
+            CLOCK_SKEW_MAX.into(),
+        );
+        let can_merge = |last: &&mut Chunk| {
             let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
-            last.bytes + bytes <= most && is_near && !falls && last.contradicted_by == contradicted_by
+            last.bytes + bytes <= bytes_max && is_near && !falls && last.contradicted_by == contradicted_by
         };
-        match self.all.back_mut().filter(joins) {
+        match self.all.back_mut().filter(can_merge) {
             Some(last) => {
                 last.end = end;
                 last.bytes += bytes;
-                last.known = None;
+                last.received_at = None;
                 last.latest = last.latest.max(written);
             }
             None => self.all.push_back(new),
@@ -147,7 +150,7 @@ impl Chunks {
 
     /// Returns the lowest timestamp in the log that is far above `time`, or zero. If that one lies in the future, all do.
     fn contradiction(&self, time: WallSeconds) -> WallSeconds {
-        let is_far_above = |other: &WallSeconds| time.0.saturating_add(STEP) < other.0;
+        let is_far_above = |other: &WallSeconds| time.0.saturating_add(CLOCK_SKEW_MAX) < other.0;
         if !is_far_above(&self.newest) {
             return WallSeconds::default();
         }
@@ -159,7 +162,7 @@ impl Chunks {
     }
 
     /// Takes the times of a chunk that follows all others.
-    fn note_times(&mut self, next: &Chunk) {
+    fn record_times(&mut self, next: &Chunk) {
         if next.began < self.last
             && let Some(peak) = self.all.iter_mut().rfind(|chunk| chunk.began != WallSeconds::UNKNOWN)
         {
@@ -184,12 +187,12 @@ impl Chunks {
         let newest = self.newest;
         self.all.reserve_exact(later.all.len());
         for mut chunk in later.all.iter().copied() {
-            if chunk.latest.0.saturating_add(STEP) < newest.0 {
+            if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest.0 {
                 let own = Some(chunk.contradicted_by).filter(|own| *own != WallSeconds::default());
                 chunk.contradicted_by =
                     own.into_iter().fold(self.contradiction(chunk.latest), WallSeconds::min);
             }
-            self.note_times(&chunk);
+            self.record_times(&chunk);
             self.all.push_back(chunk);
         }
         self.bytes += later.bytes;
@@ -202,16 +205,16 @@ impl Chunks {
     /// Notes that this process has all chunks, and since when: since `now` for those that are new.
     ///
     /// So they were written before `now`, whatever the clock of their leader showed.
-    pub(crate) fn note_known(&mut self, now: Instant) {
-        for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.known.is_none()) {
-            chunk.known = Some(now);
+    pub(crate) fn mark_received(&mut self, now: Instant) {
+        for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.received_at.is_none()) {
+            chunk.received_at = Some(now);
         }
     }
 
     /// Records `now` as the time at which this process received all chunks that have no such time yet.
     #[deprecated(note = "`Replicas` does this automatically")]
     pub fn are_known(&mut self, now: Instant, _wall: Option<WallSeconds>) {
-        self.note_known(now);
+        self.mark_received(now);
     }
 
     /// Does nothing. A batch expires once this process has held it for the retention time, whatever its timestamp.
@@ -221,7 +224,7 @@ impl Chunks {
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn stamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
         let Some(wall) = wall else { return WallSeconds::UNKNOWN };
-        if self.last.0 <= wall.0.saturating_add(STEP) { wall.max(self.last) } else { wall }
+        if self.last.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX) { wall.max(self.last) } else { wall }
     }
 
     /// Returns the timestamp of the last batch that has one.
@@ -295,16 +298,17 @@ impl Chunks {
     #[must_use]
     pub fn begin(&self, keep: &Keep) -> Option<Offset> {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
-        let is_open = |chunk: &&Chunk| chunk.end > keep.committed;
-        let open: u64 = self.all.iter().rev().take_while(is_open).map(|chunk| chunk.bytes).sum();
-        let mut left = self.bytes - open;
+        let is_uncommitted = |chunk: &&Chunk| chunk.end > keep.committed;
+        let uncommitted_bytes: u64 =
+            self.all.iter().rev().take_while(is_uncommitted).map(|chunk| chunk.bytes).sum();
+        let mut remaining = self.bytes - uncommitted_bytes;
         let mut start = None;
-        let mut credible = self.all.iter().filter(|chunk| keep.believes(chunk)).peekable();
+        let mut credible = self.all.iter().filter(|chunk| keep.is_credible(chunk)).peekable();
         for chunk in self.all.iter().take_while(|chunk| keep.may_drop(chunk)) {
-            left -= chunk.bytes;
+            remaining -= chunk.bytes;
             credible.next_if(|credible| credible.end < chunk.end);
             let written = credible.peek().map_or(WallSeconds::UNKNOWN, |credible| credible.latest);
-            if !keep.is_too_much(left) && !keep.is_too_old(chunk, written) {
+            if !keep.exceeds_size(remaining) && !keep.is_too_old(chunk, written) {
                 break;
             }
             start = Some(chunk.end);
@@ -314,7 +318,7 @@ impl Chunks {
 }
 
 /// Returns how much of a log of this size, in bytes or seconds, one chunk may have.
-fn share(whole: u64, small: u64) -> u64 {
+fn chunk_limit(whole: u64, small: u64) -> u64 {
     (whole / u64::from(CHUNK_DIVISOR)).max((whole / u64::from(SMALL_DIVISOR)).min(small))
 }
 
@@ -335,27 +339,28 @@ pub struct Keep {
 
 impl Keep {
     fn may_drop(&self, chunk: &Chunk) -> bool {
-        let is_given_up = chunk.known.is_some_and(|known| known + self.retries_within <= self.now);
-        is_given_up && chunk.end <= self.committed
+        let is_past_retry_window =
+            chunk.received_at.is_some_and(|known| known + self.retries_within <= self.now);
+        is_past_retry_window && chunk.end <= self.committed
     }
 
-    fn is_too_much(&self, left: u64) -> bool {
-        self.retention.bytes.is_some_and(|kept| left >= kept)
+    fn exceeds_size(&self, remaining: u64) -> bool {
+        self.retention.bytes.is_some_and(|kept| remaining >= kept)
     }
 
     /// Returns whether nothing shows that the clock was wrong when this chunk was written.
-    fn believes(&self, chunk: &Chunk) -> bool {
+    fn is_credible(&self, chunk: &Chunk) -> bool {
         let Some(wall) = self.wall.filter(|_| chunk.latest != WallSeconds::UNKNOWN) else { return true };
-        let is_future = |time: WallSeconds| wall.0.saturating_add(STEP) < time.0;
+        let is_future = |time: WallSeconds| wall.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
         let was_behind = chunk.contradicted_by != WallSeconds::default() && !is_future(chunk.contradicted_by);
         !is_future(chunk.latest) && !was_behind
     }
 
     fn is_too_old(&self, chunk: &Chunk, written: WallSeconds) -> bool {
         let Some(kept) = self.retention.seconds else { return false };
-        let had_until = chunk.known.map(|known| known + Duration::from_secs(kept.into()));
+        let held_until = chunk.received_at.map(|known| known + Duration::from_secs(kept.into()));
         let kept_until = written.0.checked_add(kept);
-        had_until.is_some_and(|until| until < self.now)
+        held_until.is_some_and(|until| until < self.now)
             || kept_until.zip(self.wall).is_some_and(|(until, wall)| until < wall.0)
     }
 }
@@ -375,7 +380,7 @@ mod tests {
             let first = Offset::new(u64::from(batch) * 10);
             chunks.push(first, first.plus(10), 100, WallSeconds(1000 + batch));
         }
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         chunks
     }
 
@@ -421,7 +426,7 @@ mod tests {
         chunks.push(Offset::new(100), Offset::new(110), 100, WallSeconds(1010));
         let later = Keep { now: Instant::from_nanos(1500), ..nothing };
         assert_eq!(chunks.begin(&later), Some(Offset::new(100)), "it is not noted since when it is known");
-        chunks.note_known(Instant::from_nanos(500));
+        chunks.mark_received(Instant::from_nanos(500));
         assert_eq!(chunks.begin(&nothing), Some(Offset::new(100)));
         assert_eq!(chunks.begin(&later), Some(Offset::new(110)));
     }
@@ -442,7 +447,7 @@ mod tests {
         let keep = keep(Retention { bytes: None, seconds: Some(7 * 86_400) }, 2000 + 8 * 86_400);
         let mut chunks = Chunks::default();
         chunks.push(Offset::new(0), Offset::new(1), 10, WallSeconds(u32::MAX - 5));
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         assert_eq!(chunks.begin(&Keep { now: Instant::ORIGIN + day * 6, ..keep }), None);
         let after_a_week = Keep { now: Instant::ORIGIN + day * 8, ..keep };
         assert_eq!(chunks.begin(&after_a_week), Some(Offset::new(1)), "it was there a week ago");
@@ -454,7 +459,7 @@ mod tests {
         for (first, time) in (0..).map(Offset::new).zip(times) {
             chunks.push(first, first.next(), 10, WallSeconds(*time));
         }
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         chunks
     }
 
@@ -512,10 +517,10 @@ mod tests {
         let mut chunks = Chunks::default();
         assert_eq!(chunks.stamp(None), WallSeconds::UNKNOWN);
         chunks.push(Offset::new(0), Offset::new(1), 10, WallSeconds::UNKNOWN);
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), None);
         chunks.push(Offset::new(1), Offset::new(2), 10, WallSeconds(1000));
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), Some(Offset::new(2)));
         assert_eq!(chunks.stamp(Some(WallSeconds(990))), WallSeconds(1000), "clocks differ a little");
     }
@@ -528,7 +533,7 @@ mod tests {
         old.push(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         new.push_new(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         for chunks in [&mut old, &mut new] {
-            chunks.note_known(Instant::ORIGIN);
+            chunks.mark_received(Instant::ORIGIN);
         }
         assert_eq!((old.begin(&hour), new.begin(&hour)), (Some(Offset::new(1)), None));
     }
@@ -567,7 +572,7 @@ mod tests {
             let first = Offset::new(u64::from(10_000 + day - 1));
             chunks.push(first, first.plus(1), 1, WallSeconds(1000 + day * 86_400));
         }
-        chunks.note_known(Instant::ORIGIN);
+        chunks.mark_received(Instant::ORIGIN);
         let week = Retention { bytes: None, seconds: Some(7 * 86_400) };
         let start = begin(&chunks, week, 1000 + 700 * 86_400).expect("most is old");
         assert!((10_690..=10_693).contains(&start), "{start}");

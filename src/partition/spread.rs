@@ -43,10 +43,10 @@ impl<'a> Racks<'a> {
         let racks = records().filter_map(|record| record.rack.as_deref());
         let counted = racks.map(|rack| Crowding { rack, replicas: inside(Some(rack)).count() });
         let fullest = counted.max_by_key(|crowding| crowding.replicas)?;
-        let most = fullest.replicas.checked_sub(2)?;
+        let replicas_max = fullest.replicas.checked_sub(2)?;
         let is_better = |(rack, available): (&Option<&'a str>, &usize)| {
             let has_free_node = inside(*rack).filter(|record| is_available(record)).count() < *available;
-            has_free_node && (rack.is_none() || inside(*rack).count() <= most)
+            has_free_node && (rack.is_none() || inside(*rack).count() <= replicas_max)
         };
         self.available.iter().any(is_better).then_some(fullest)
     }

@@ -21,10 +21,10 @@ use crate::partition::upkeep::Capacity;
 /// Maximum number of partitions in each list of a query.
 pub(crate) const QUERIED_MAX: usize = 1024;
 /// Share of a node's capacity that moves leave free for new records, as a divisor.
-const HEADROOM_SHARE: u64 = 10;
+const HEADROOM_DIVISOR: u64 = 10;
 /// Number of heartbeat intervals after which the size of a waiting partition is asked for again, and is forgotten.
-const REFRESH_BEATS: u32 = 10;
-const EXPIRY_BEATS: u32 = 30;
+const REFRESH_HEARTBEATS: u32 = 10;
+const EXPIRY_HEARTBEATS: u32 = 30;
 
 /// The controller's question to a node.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -75,9 +75,9 @@ pub(super) struct Disks {
     /// The leader's log of each partition, with the time of the report.
     sources: SortedMap<PartitionId, (LogReport, Instant)>,
     /// The new replicas that are not in sync yet.
-    copies: SortedMap<(PartitionId, NodeId), Copy>,
+    copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
     /// Pairs of a source and a target between which a copy has failed.
-    pauses: SortedMap<(NodeId, NodeId), Pause>,
+    backoffs: SortedMap<(NodeId, NodeId), Pause>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -110,7 +110,7 @@ struct Disk {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Copy {
+struct CopyProgress {
     log: LogReport,
     advanced_at: Instant,
 }
@@ -135,42 +135,43 @@ impl Disks {
             } else if let Some(copy) = self.copies.get_mut(&(id, node))
                 && copy.log.end != log.end
             {
-                *copy = Copy { log, advanced_at: now };
+                *copy = CopyProgress { log, advanced_at: now };
             }
         }
     }
 
     /// Follows the copies of these partitions. One that no node reports on counts as advancing while its nodes are active.
     pub(super) fn track(&mut self, now: Instant, moving: &[(PartitionId, &Partition)], metadata: &Metadata) {
-        let before = core::mem::take(&mut self.copies);
+        let previous = core::mem::take(&mut self.copies);
         for (id, partition) in moving {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
-                let new = Copy { log: LogReport::default(), advanced_at: now };
+                let new = CopyProgress { log: LogReport::default(), advanced_at: now };
                 let has_source = partition.leader.is_some() && !self.is_damaged(*id);
-                let is_trusted = has_source && self.is_silent(node, metadata) && metadata.is_active(node);
-                let known = if is_trusted { None } else { before.get(&(*id, node)).copied() };
+                let is_trusted =
+                    has_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
+                let known = if is_trusted { None } else { previous.get(&(*id, node)).copied() };
                 self.copies.insert((*id, node), known.unwrap_or(new));
             }
         }
-        self.pauses.retain(|(_, target), pause| {
+        self.backoffs.retain(|(_, target), backoff| {
             let is_retrying =
-                || pause.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
-            (now < pause.until || is_retrying()) && pause.changed == last_change(*target, metadata)
+                || backoff.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
+            (now < backoff.until || is_retrying()) && backoff.changed == last_change(*target, metadata)
         });
     }
 
     /// Queues a query for each active node, about the copies and the partitions that wait to move.
-    pub(super) fn ask(
+    pub(super) fn queue_queries(
         &mut self,
         now: Instant,
         waiting: &BTreeSet<PartitionId>,
         metadata: &Metadata,
-        beat: Duration,
+        interval: Duration,
     ) {
         if !self.is_connected {
             return;
         }
-        self.sources.retain(|_, (_, at)| now < *at + beat.saturating_mul(EXPIRY_BEATS));
+        self.sources.retain(|_, (_, at)| now < *at + interval.saturating_mul(EXPIRY_HEARTBEATS));
         self.nodes.retain(|node, _| metadata.is_active(*node));
         let mut queries = SortedMap::new();
         for (node, _) in metadata.nodes().filter(|(node, _)| metadata.is_active(*node)) {
@@ -182,11 +183,13 @@ impl Disks {
                 query.incoming.push((*id, self.size(*id)));
             }
         }
-        let is_old = |id: &&PartitionId| {
-            self.sources.get(*id).is_none_or(|(_, at)| *at + beat.saturating_mul(REFRESH_BEATS) <= now)
+        let is_stale = |id: &&PartitionId| {
+            self.sources
+                .get(*id)
+                .is_none_or(|(_, at)| *at + interval.saturating_mul(REFRESH_HEARTBEATS) <= now)
         };
         let copied: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
-        for id in copied.into_iter().chain(waiting.iter().filter(is_old)) {
+        for id in copied.into_iter().chain(waiting.iter().filter(is_stale)) {
             let leader = metadata.partition(*id).and_then(|partition| partition.leader);
             if let Some(query) = leader.and_then(|leader| queries.get_mut(&leader))
                 && query.led.len() < QUERIED_MAX
@@ -198,7 +201,7 @@ impl Disks {
     }
 
     /// Forgets the reports, which would be outdated when the next move begins.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear_reports(&mut self) {
         self.nodes.clear();
         self.sources.clear();
         self.copies.clear();
@@ -206,35 +209,39 @@ impl Disks {
     }
 
     /// Makes [`is_alive`](Disks::is_alive) wait for the next report of each node.
-    pub(super) fn doubt_nodes(&mut self) {
+    pub(super) fn reset_liveness(&mut self) {
         self.alive.clear();
     }
 
     /// Returns whether a node is known to run. One that has just crashed still counts as active and in sync.
     pub(super) fn is_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
-        self.alive.contains(&node) || self.is_silent(node, metadata)
+        self.alive.contains(&node) || self.expects_no_report(node, metadata)
     }
 
     /// Returns whether the reports are there that a copy from `source` to `target` waits for.
-    pub(super) fn are_known(
+    pub(super) fn has_reports(
         &self,
         id: PartitionId,
         source: NodeId,
         target: NodeId,
         metadata: &Metadata,
     ) -> bool {
-        let has_size = self.sources.contains_key(&id) || self.is_silent(source, metadata);
-        let has_room = self.nodes.get(&target).is_some_and(|disk| disk.has_reported);
-        has_size && (has_room || self.is_silent(target, metadata))
+        let has_size = self.sources.contains_key(&id) || self.expects_no_report(source, metadata);
+        let has_capacity_report = self.nodes.get(&target).is_some_and(|disk| disk.has_reported);
+        has_size && (has_capacity_report || self.expects_no_report(target, metadata))
     }
 
     /// Returns what is known to be in the way of a copy from `source` to `target`.
     pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
         if self.is_damaged(id) {
             Some(MoveObstacle::Damaged)
-        } else if self.room(target).is_some_and(|room| room <= self.size(id)) {
+        } else if self.free_space(target).is_some_and(|free_space| free_space <= self.size(id)) {
             Some(MoveObstacle::NoRoom(target))
-        } else if self.pauses.get(&(source, target)).is_some_and(|pause| pause.retry == Retry::Forbidden) {
+        } else if self
+            .backoffs
+            .get(&(source, target))
+            .is_some_and(|backoff| backoff.retry == Retry::Forbidden)
+        {
             Some(MoveObstacle::CopyFailed(target))
         } else {
             None
@@ -252,10 +259,10 @@ impl Disks {
     /// Notes that a copy is being proposed. The next query has it.
     pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, source: NodeId, target: NodeId) {
         self.reserve(id, target);
-        if let Some(pause) = self.pauses.get_mut(&(source, target)) {
-            pause.retry = Retry::Started;
+        if let Some(backoff) = self.backoffs.get_mut(&(source, target)) {
+            backoff.retry = Retry::Started;
         }
-        self.copies.insert((id, target), Copy { log: LogReport::default(), advanced_at: now });
+        self.copies.insert((id, target), CopyProgress { log: LogReport::default(), advanced_at: now });
         if let Some(disk) = self.nodes.get_mut(&target) {
             disk.valid_from = now;
         }
@@ -264,10 +271,12 @@ impl Disks {
     /// Starts no copy from `source` to `target` before `until`, unless `target` restarts or is fenced meanwhile.
     ///
     /// A target that is full gets a second attempt.
-    pub(super) fn pause(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
-        let is_first = self.pauses.get(&(source, target)).is_none_or(|pause| pause.retry == Retry::Allowed);
+    pub(super) fn back_off(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
+        let is_first =
+            self.backoffs.get(&(source, target)).is_none_or(|backoff| backoff.retry == Retry::Allowed);
         let retry = if is_first && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
-        self.pauses.insert((source, target), Pause { until, changed: last_change(target, metadata), retry });
+        self.backoffs
+            .insert((source, target), Pause { until, changed: last_change(target, metadata), retry });
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
@@ -308,10 +317,10 @@ impl Disks {
         capacity.free_bytes <= *pending_bytes
     }
 
-    fn room(&self, node: NodeId) -> Option<u64> {
+    fn free_space(&self, node: NodeId) -> Option<u64> {
         let disk = self.nodes.get(&node)?;
         let Capacity { free_bytes, used_bytes } = disk.capacity?;
-        let headroom = free_bytes.saturating_add(used_bytes) / HEADROOM_SHARE;
+        let headroom = free_bytes.saturating_add(used_bytes) / HEADROOM_DIVISOR;
         Some(free_bytes.saturating_sub(headroom).saturating_sub(disk.pending_bytes))
     }
 
@@ -320,9 +329,9 @@ impl Disks {
     }
 
     /// Returns whether no report is expected of a node. One that is pinned to an earlier level gets one interval to send one.
-    fn is_silent(&self, node: NodeId, metadata: &Metadata) -> bool {
-        let is_earlier = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
-        !self.is_connected || (is_earlier && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
+    fn expects_no_report(&self, node: NodeId, metadata: &Metadata) -> bool {
+        let is_old_release = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
+        !self.is_connected || (is_old_release && self.nodes.get(&node).is_some_and(|disk| !disk.has_reported))
     }
 }
 

@@ -63,7 +63,7 @@ impl Controller {
         let unwatched = Watch::default();
         let watch = self.watches.get(&node).unwrap_or(&unwatched);
         let record = metadata.node(node);
-        let seen = observation(node);
+        let observed = observation(node);
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
         let mut topics: Vec<TopicId> = metadata.partitions_of(node).map(|id| id.topic).collect();
         topics.dedup();
@@ -71,15 +71,15 @@ impl Controller {
         Explanation {
             node,
             record: record.cloned(),
-            verdict: self.verdict(now, node, metadata, seen),
-            is_member: seen.is_member,
-            heard: watch.heard().map(|heard| now.saturating_since(heard)),
-            hint: seen.hint,
+            verdict: self.verdict(now, node, metadata, observed),
+            is_member: observed.is_member,
+            heard: watch.last_heartbeat().map(|received_at| now.saturating_since(received_at)),
+            hint: observed.hint,
             fenced_for: watch.fenced_for(now),
             flaps: watch.flaps_now(now, self.settings.calm),
             hold: record.map_or(Duration::ZERO, |record| self.hold(now, record, watch)),
             replace_after: self.settings.replace_after,
-            is_given_up: record.is_some() && self.is_given_up(now, node, metadata, observation),
+            is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observation),
             is_braking: self.is_braking,
             replicas: partitions().count(),
             in_sync: partitions().filter(|partition| partition.in_sync.contains(&node)).count(),

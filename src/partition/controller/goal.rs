@@ -14,7 +14,7 @@ use crate::partition::spread::Racks;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Goal {
     /// Nodes that are being evacuated.
-    pub(super) given_up: BTreeSet<NodeId>,
+    pub(super) evacuating: BTreeSet<NodeId>,
     /// Nodes whose replicas will not catch up soon: they have been fenced for longer than a move waits, or are full.
     pub(super) stuck: BTreeSet<NodeId>,
     /// Whether the operator has disabled all automatic moves but evacuations.
@@ -44,9 +44,9 @@ impl Comparison<'_> {
     pub(super) fn difference(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         partition.leader?;
         self.reason(id, partition.target()).or_else(|| {
-            let moves = partition.reassignment.as_deref()?;
-            moves.target.iter().find(|node| self.goal.is_stuck(**node, partition))?;
-            self.reason(id, &moves.original)
+            let reassignment = partition.reassignment.as_deref()?;
+            reassignment.target.iter().find(|node| self.goal.is_stuck(**node, partition))?;
+            self.reason(id, &reassignment.original)
         })
     }
 
@@ -54,14 +54,15 @@ impl Comparison<'_> {
     pub(super) fn is_outdated(&self, change: &Change) -> bool {
         let Some(partition) = self.metadata.partition(change.partition) else { return false };
         let mut added = change.to.iter().filter(|node| !partition.replicas.contains(node));
-        let crowds = self.reason(change.partition, &change.to) == Some(MoveReason::TooFewRacks)
+        let crowds_a_rack = self.reason(change.partition, &change.to) == Some(MoveReason::TooFewRacks)
             && self.reason(change.partition, &partition.replicas).is_none();
-        partition.reassignment.is_none() && (crowds || added.any(|node| self.goal.given_up.contains(node)))
+        partition.reassignment.is_none()
+            && (crowds_a_rack || added.any(|node| self.goal.evacuating.contains(node)))
     }
 
     /// Returns why a partition cannot stay on these replicas.
     pub(super) fn reason(&self, id: PartitionId, replicas: &[NodeId]) -> Option<MoveReason> {
-        if let Some(node) = replicas.iter().copied().find(|node| self.goal.given_up.contains(node)) {
+        if let Some(node) = replicas.iter().copied().find(|node| self.goal.evacuating.contains(node)) {
             let is_draining = self.metadata.node(node).is_some_and(|record| record.is_draining);
             return Some(if is_draining { MoveReason::Draining(node) } else { MoveReason::NodeGone(node) });
         }

@@ -16,27 +16,27 @@ const ELECTIONS_AT_ONCE: usize = 64;
 /// Maximum number of partitions that are examined for that in one review.
 const PARTITIONS_AT_ONCE: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
-const SETTLES_AFTER: u32 = 5;
+const FAILBACK_HEARTBEATS: u32 = 5;
 /// This wait doubles for a node that is unfit again and again, up to this factor.
 const WAIT_FACTOR_MAX: u32 = 64;
 
 impl Controller {
     /// Notes what the nodes report about their fitness to lead.
     pub(crate) fn set_speeds(&mut self, now: Instant, speed_of: &dyn Fn(NodeId) -> Speed) {
-        let settles_after = self.settings.beat_interval.saturating_mul(SETTLES_AFTER);
+        let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { speed, unfit: periods, .. }) in &mut self.watches {
             *speed = speed_of(*node);
-            if periods.waits_until + self.settings.calm <= now {
+            if periods.ineligible_until + self.settings.calm <= now {
                 periods.count = 0;
             }
             periods.since = speed.delay_to_beat.map(|_| periods.since.unwrap_or(now));
-            let has_lasted = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
-            if has_lasted {
-                periods.count = periods.count.saturating_add((!periods.has_lasted).into());
-                let backoff = Backoff::new(settles_after, settles_after.saturating_mul(WAIT_FACTOR_MAX));
-                periods.waits_until = now + backoff.after_retries(periods.count.saturating_sub(1));
+            let is_sustained = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
+            if is_sustained {
+                periods.count = periods.count.saturating_add((!periods.is_sustained).into());
+                let backoff = Backoff::new(failback_delay, failback_delay.saturating_mul(WAIT_FACTOR_MAX));
+                periods.ineligible_until = now + backoff.after_retries(periods.count.saturating_sub(1));
             }
-            periods.has_lasted = has_lasted;
+            periods.is_sustained = is_sustained;
         }
     }
 
@@ -50,14 +50,14 @@ impl Controller {
     }
 
     /// Notes the leader of a partition that has changed.
-    pub(super) fn note_leader(&mut self, partition: &Partition) {
+    pub(super) fn on_leader_change(&mut self, partition: &Partition) {
         if let Some(first) = partition.replicas.first()
             && partition.leader != Some(*first)
             && let Some(watch) = self.watches.get_mut(first)
         {
-            watch.is_settled = false;
-            if let Some(examined) = self.examined.as_mut().filter(|examined| examined.node == *first) {
-                examined.is_settled = false;
+            watch.leads_all_preferred = false;
+            if let Some(rebalance) = self.rebalance.as_mut().filter(|rebalance| rebalance.node == *first) {
+                rebalance.leads_all_preferred = false;
             }
         }
     }
@@ -67,36 +67,36 @@ impl Controller {
     /// It processes one node after the other, and limits the work per review, so that a review stays short however many
     /// replicas a node has.
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
-        let settles_after = self.settings.beat_interval.saturating_mul(SETTLES_AFTER);
+        let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
         let is_draining = |node: NodeId| metadata.node(node).is_some_and(|record| record.is_draining);
         let is_due = |(node, watch): &(&NodeId, &Watch)| {
-            let is_back = watch.active_for(now).is_some_and(|active| active >= settles_after)
+            let is_back = watch.active_for(now).is_some_and(|active| active >= failback_delay)
                 && (may_take_over(now, **node, watch, metadata) || is_draining(**node));
-            watch.unfit.has_lasted || (is_back && !watch.is_settled)
+            watch.unfit.is_sustained || (is_back && !watch.leads_all_preferred)
         };
         let mut due: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
-        let first = self.examined.map_or(0, |examined| due.partition_point(|node| *node < examined.node));
+        let first = self.rebalance.map_or(0, |rebalance| due.partition_point(|node| *node < rebalance.node));
         due.rotate_left(first);
         let mut commands = Vec::new();
-        let mut looked_at = 0;
+        let mut examined_count = 0;
         for node in due {
-            let begins = LeaderRebalance { node, after: None, is_settled: true };
-            let mut examined = self.examined.filter(|examined| examined.node == node).unwrap_or(begins);
-            let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit.has_lasted);
-            examined.is_settled &= !is_unfit;
-            for id in metadata.partitions_behind(node, examined.after) {
-                if looked_at >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
+            let fresh = LeaderRebalance { node, after: None, leads_all_preferred: true };
+            let mut rebalance = self.rebalance.filter(|rebalance| rebalance.node == node).unwrap_or(fresh);
+            let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit.is_sustained);
+            rebalance.leads_all_preferred &= !is_unfit;
+            for id in metadata.partitions_after(node, rebalance.after) {
+                if examined_count >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
                     || commands.len() >= ELECTIONS_AT_ONCE
                 {
-                    self.examined = Some(examined);
+                    self.rebalance = Some(rebalance);
                     return commands;
                 }
-                looked_at += 1;
-                examined.after = Some(id);
+                examined_count += 1;
+                rebalance.after = Some(id);
                 let Some(partition) = metadata.partition(id) else { continue };
-                if let Some(command) = completion(id, partition, metadata) {
-                    examined.is_settled = false;
+                if let Some(command) = complete_reassignment(id, partition, metadata) {
+                    rebalance.leads_all_preferred = false;
                     commands.push(command);
                     continue;
                 }
@@ -107,7 +107,7 @@ impl Controller {
                     }
                     (_, _) => continue,
                 };
-                examined.is_settled = false;
+                rebalance.leads_all_preferred = false;
                 let epoch = partition.epoch;
                 commands.extend(election.map(|election| Command::ElectLeader {
                     partition: id,
@@ -116,9 +116,9 @@ impl Controller {
                 }));
             }
             if let Some(watch) = self.watches.get_mut(&node) {
-                watch.is_settled = examined.is_settled;
+                watch.leads_all_preferred = rebalance.leads_all_preferred;
             }
-            self.examined = None;
+            self.rebalance = None;
         }
         commands
     }
@@ -133,9 +133,9 @@ impl Controller {
         partition: &Partition,
         metadata: &Metadata,
     ) -> Option<NodeId> {
-        let bar = self.watches.get(&leader)?.speed.delay_to_beat?;
+        let delay_limit = self.watches.get(&leader)?.speed.delay_to_beat?;
         let is_fitter = |node: &NodeId| {
-            let watch = self.watches.get(node).filter(|watch| watch.speed.delay < bar);
+            let watch = self.watches.get(node).filter(|watch| watch.speed.delay < delay_limit);
             watch.is_some_and(|watch| may_take_over(now, *node, watch, metadata))
         };
         let is_draining = |node: &NodeId| metadata.node(*node).is_some_and(|record| record.is_draining);
@@ -147,7 +147,7 @@ impl Controller {
 /// Returns the command that completes a reassignment whose only target replica has joined the ISR by its election.
 ///
 /// The metadata completes reassignments before it elects, so this one waits for another change, which may never come.
-fn completion(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
+fn complete_reassignment(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
     let target = &partition.reassignment.as_ref()?.target;
     let is_ready = *target == partition.in_sync && metadata.topic(id.topic)?.spec.min_in_sync == 1;
     is_ready.then(|| Command::StartReassignment {
@@ -159,7 +159,7 @@ fn completion(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Op
 
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
 fn may_take_over(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
-    let is_fit = watch.unfit.since.is_none() && watch.unfit.waits_until <= now;
+    let is_fit = watch.unfit.since.is_none() && watch.unfit.ineligible_until <= now;
     is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some()
 }
 

@@ -56,7 +56,7 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `beat` | heartbeats, reports of fitness, and the hints from gossip |
+//! | `heartbeat` | heartbeats, reports of fitness, and the hints from gossip |
 //! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
 //! | `verdict` | the decision about each node, and its reason |
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
@@ -76,10 +76,10 @@
 //! the fencing command. The controller only moves leaderships between replicas that are in sync. It does not
 //! decide which replicas are in sync either, which is the job of the partition leaders.
 
-mod beat;
 mod disks;
 mod explain;
 mod goal;
+mod heartbeat;
 mod leaders;
 mod mover;
 mod moves;
@@ -96,10 +96,10 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::beat::Speed;
-pub use self::beat::{Heartbeat, Hint, Life, NodeObservation};
 pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
 pub use self::explain::Explanation;
+pub(crate) use self::heartbeat::Speed;
+pub use self::heartbeat::{Heartbeat, Hint, Life, NodeObservation};
 pub use self::mover::schedule;
 pub use self::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
 pub(crate) use self::search::{Repairs, Search};
@@ -225,9 +225,9 @@ impl Settings {
 }
 
 /// Number of reviews per heartbeat interval.
-const REVIEWS_PER_BEAT: u32 = 4;
+const REVIEWS_PER_HEARTBEAT: u32 = 4;
 /// Number of heartbeat intervals after which an unanswered command is proposed again.
-const RETRY_AFTER_BEATS: u32 = 2;
+const RETRY_AFTER_HEARTBEATS: u32 = 2;
 
 /// Subject of a command. For each subject, at most one command is in progress at a time.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -244,7 +244,7 @@ struct LeaderRebalance {
     /// Last partition that was examined.
     after: Option<PartitionId>,
     /// Whether the node leads all partitions up to `after` that it is preferred for.
-    is_settled: bool,
+    leads_all_preferred: bool,
 }
 
 /// The result of one reconciliation pass.
@@ -269,10 +269,10 @@ pub struct Controller {
     /// leader's log contains it.
     in_progress: SortedMap<Subject, (Instant, LogIndex)>,
     /// Times of recent fencings of nodes that seemed gone.
-    fences: VecDeque<Instant>,
+    recent_fencings: VecDeque<Instant>,
     is_braking: bool,
     /// Node whose leaderships are being examined.
-    examined: Option<LeaderRebalance>,
+    rebalance: Option<LeaderRebalance>,
     moves: Moves,
     disks: Disks,
 }
@@ -287,9 +287,9 @@ impl Controller {
             reviewed: now,
             watches: SortedMap::new(),
             in_progress: SortedMap::new(),
-            fences: VecDeque::new(),
+            recent_fencings: VecDeque::new(),
             is_braking: false,
-            examined: None,
+            rebalance: None,
             moves: Moves::default(),
             disks: Disks::default(),
         }
@@ -298,14 +298,14 @@ impl Controller {
     /// Returns the interval at which the caller should run [`review`](Controller::review).
     #[must_use]
     pub fn interval(&self) -> Duration {
-        self.settings.beat_interval / REVIEWS_PER_BEAT
+        self.settings.beat_interval / REVIEWS_PER_HEARTBEAT
     }
 
     /// Handles a heartbeat.
-    pub fn hear(&mut self, now: Instant, beat: Heartbeat, metadata: &Metadata) {
-        let record = metadata.node(beat.registration.node);
-        let watch = self.watches.entry(beat.registration.node).or_default();
-        watch.hear(now, beat, record, self.settings.beat_interval.saturating_mul(3));
+    pub fn hear(&mut self, now: Instant, heartbeat: Heartbeat, metadata: &Metadata) {
+        let record = metadata.node(heartbeat.registration.node);
+        let watch = self.watches.entry(heartbeat.registration.node).or_default();
+        watch.on_heartbeat(now, heartbeat, record, self.settings.beat_interval.saturating_mul(3));
     }
 
     /// Handles the result of a command, proposed by this controller or by an operator.
@@ -322,7 +322,7 @@ impl Controller {
             Err(refusal)
                 if subject(command).is_some_and(|subject| self.in_progress.contains_key(&subject)) =>
             {
-                self.moves.note_refusal(command, refusal);
+                self.moves.record_refusal(command, refusal);
             }
             // That an operator's target is invalid says nothing about those of a plan.
             Err(_) => {}
@@ -334,9 +334,9 @@ impl Controller {
         }
         if let (Command::FenceNode { node, reason, .. }, Ok(Outcome::Changed)) = (command, answer) {
             let watch = self.watches.entry(*node).or_default();
-            watch.note_fence(now, self.settings.calm);
+            watch.record_fencing(now, self.settings.calm);
             if seems_failed(*reason) {
-                self.fences.push_back(now);
+                self.recent_fencings.push_back(now);
             }
         }
         if let (
@@ -344,13 +344,13 @@ impl Controller {
             Ok(Outcome::Changed),
         ) = (command, answer)
         {
-            self.moves.searches_at = now;
+            self.moves.next_search_at = now;
         }
         for delta in deltas {
             if let Delta::Partition(id) = delta
                 && let Some(partition) = metadata.partition(*id)
             {
-                self.note_leader(partition);
+                self.on_leader_change(partition);
             }
         }
     }
@@ -420,16 +420,16 @@ impl Controller {
         self.reconcile_partitions(now, metadata, observation);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
-        commands.retain(|command| self.ask(now, command));
+        commands.retain(|command| self.track_command(now, command));
         Review { commands, is_braking: self.is_braking }
     }
 
     /// Records since when each node has been in its current state.
     fn watch_states(&mut self, now: Instant, metadata: &Metadata) {
         for (node, record) in metadata.nodes() {
-            self.watches.entry(node).or_default().note_state(now, record);
+            self.watches.entry(node).or_default().update_state(now, record);
         }
-        self.watches.retain(|node, watch| metadata.node(*node).is_some() || watch.was_heard_lately(now));
+        self.watches.retain(|node, watch| metadata.node(*node).is_some() || watch.has_recent_heartbeat(now));
     }
 
     fn reconcile_nodes(
@@ -443,9 +443,9 @@ impl Controller {
             .keys()
             .map(|node| (*node, self.verdict(now, *node, metadata, observation(*node))))
             .collect();
-        let presumed = verdicts.iter().filter(|(_, verdict)| verdict.seems_failed());
-        let presumed: Vec<NodeId> = presumed.map(|(node, _)| *node).collect();
-        let mut allowed = self.fence_limit(now, metadata, &presumed);
+        let suspects = verdicts.iter().filter(|(_, verdict)| verdict.seems_failed());
+        let suspects: Vec<NodeId> = suspects.map(|(node, _)| *node).collect();
+        let mut allowed = self.fence_limit(now, metadata, &suspects);
         let mut commands = Vec::new();
         for (node, verdict) in &verdicts {
             if verdict.seems_failed() {
@@ -459,32 +459,32 @@ impl Controller {
         commands
     }
 
-    /// Returns how many of the `presumed` nodes, which seem gone, may be fenced now.
+    /// Returns how many of the `suspects` nodes, which seem gone, may be fenced now.
     ///
     /// If there are many, it is one per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
     /// later.
-    fn fence_limit(&mut self, now: Instant, metadata: &Metadata, presumed: &[NodeId]) -> usize {
+    fn fence_limit(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
         let window = self.settings.silence_max;
-        while self.fences.front().is_some_and(|at| now.saturating_since(*at) > window) {
-            self.fences.pop_front();
+        while self.recent_fencings.front().is_some_and(|at| now.saturating_since(*at) > window) {
+            self.recent_fencings.pop_front();
         }
         let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-        let most = ((active + self.fences.len()) * 3 / 10).max(1);
-        self.is_braking = presumed.len() + self.fences.len() > most;
+        let threshold = ((active + self.recent_fencings.len()) * 3 / 10).max(1);
+        self.is_braking = suspects.len() + self.recent_fencings.len() > threshold;
         if !self.is_braking {
-            return presumed.len();
+            return suspects.len();
         }
-        let is_under_way = presumed.iter().any(|node| self.in_progress.contains_key(&Subject::Node(*node)));
-        let last = self.fences.back();
-        let is_free = last.is_none_or(|at| now.saturating_since(*at) >= self.settings.beat_interval);
-        usize::from(is_free && !is_under_way)
+        let is_in_progress = suspects.iter().any(|node| self.in_progress.contains_key(&Subject::Node(*node)));
+        let last = self.recent_fencings.back();
+        let has_waited = last.is_none_or(|at| now.saturating_since(*at) >= self.settings.beat_interval);
+        usize::from(has_waited && !is_in_progress)
     }
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.
-    fn ask(&mut self, now: Instant, command: &Command) -> bool {
+    fn track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject(command) else { return true };
-        let until = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_BEATS);
+        let until = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_HEARTBEATS);
         let is_new = !self.in_progress.contains_key(&subject);
         if is_new {
             self.in_progress.insert(subject, (until, LogIndex::default()));

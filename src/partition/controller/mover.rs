@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use super::disks::QUERIED_MAX;
 use super::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
-use super::status::{State, Status, hindrance, status};
+use super::status::{PartitionState, Status, reassignment_obstacle, status};
 use super::{Controller, Subject};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -24,9 +24,9 @@ use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, Step};
 
 /// Maximum number of reassignments that are started or canceled in one review.
-const AT_ONCE: usize = 64;
+const REASSIGNMENTS_AT_ONCE: usize = 64;
 /// Number of heartbeat intervals after which a copy that does not grow is canceled, if its source is damaged.
-const DAMAGE_BEATS: u32 = 5;
+const DAMAGE_TIMEOUT_HEARTBEATS: u32 = 5;
 /// Maximum number of moves in a [`MoveList`].
 const LISTED_MAX: usize = 100;
 
@@ -40,7 +40,7 @@ impl Controller {
         let moving: Vec<_> = metadata.moving().take(QUERIED_MAX).collect();
         self.disks.track(now, &moving, metadata);
         if plan.is_none() && moving.is_empty() && self.moves.repairs.is_empty() {
-            self.disks.forget();
+            self.disks.clear_reports();
             return Vec::new();
         }
         // The cost of this grows with the number of changes, so once per heartbeat interval is enough.
@@ -50,7 +50,7 @@ impl Controller {
         }
         let mut commands = self.cancel_failed(now, &moving, metadata);
         self.drop_needless_repairs(metadata);
-        let mut statuses = self.planned(plan, metadata);
+        let mut statuses = self.plan_statuses(plan, metadata);
         if let Some(plan) = plan {
             commands.extend(self.advance_plan(now, plan, &statuses));
         }
@@ -60,7 +60,7 @@ impl Controller {
             if matches!(status, Status::Ready(_)) {
                 repaired.insert(*id);
             }
-            if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::Measuring) {
+            if !statuses.contains_key(id) || matches!(status, Status::Ready(_) | Status::AwaitingReports) {
                 statuses.insert(*id, status);
             }
         }
@@ -68,11 +68,11 @@ impl Controller {
         for steps::Start { partition, target } in self.select_starts(now, statuses, &moving, metadata) {
             let Some(record) = metadata.partition(partition) else { continue };
             if repaired.contains(&partition) {
-                self.moves.take_from_plan(partition);
+                self.moves.exclude_from_plan(partition);
             }
             commands.push(Command::StartReassignment { partition, epoch: record.epoch, target });
         }
-        self.disks.ask(now, &waiting, metadata, self.settings.beat_interval);
+        self.disks.queue_queries(now, &waiting, metadata, self.settings.beat_interval);
         commands
     }
 
@@ -86,25 +86,25 @@ impl Controller {
         let mut commands = Vec::new();
         for (id, partition) in moving {
             let is_damaged = self.disks.is_damaged(*id);
-            let mut patience = self.settings.plan_patience;
+            let mut timeout = self.settings.plan_patience;
             if is_damaged {
-                patience = patience.min(self.settings.beat_interval.saturating_mul(DAMAGE_BEATS));
+                timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
                 self.disks.would_fill(*node)
-                    || self.since.max(*advanced_at) + patience <= self.moves.current_at(now)
+                    || self.since.max(*advanced_at) + timeout <= self.moves.current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
-            let cancel = cancellation(*id, metadata).or_else(|| exclusion(*id, target, metadata));
+            let cancel = cancel_command(*id, metadata).or_else(|| exclude_command(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
                 && !is_damaged
             {
-                self.disks.pause(source, target, now + self.settings.plan_patience, metadata);
+                self.disks.back_off(source, target, now + self.settings.plan_patience, metadata);
             }
             self.moves.abandon(*id);
             commands.push(cancel);
-            if commands.len() == AT_ONCE {
+            if commands.len() == REASSIGNMENTS_AT_ONCE {
                 break;
             }
         }
@@ -118,27 +118,31 @@ impl Controller {
             let Some((partition, topic)) = metadata.partition(*id).zip(metadata.topic(id.topic)) else {
                 return false;
             };
-            let fewest = change.from.len().min(usize::from(topic.spec.replicas));
+            let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
             comparison.difference(*id, partition).is_some()
-                && change.to.len() >= fewest.max(usize::from(topic.spec.min_in_sync))
+                && change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync))
         });
     }
 
     /// Returns the states of the changes that are left in the current part of a plan.
-    fn planned(&self, plan: Option<&ActivePlan>, metadata: &Metadata) -> SortedMap<PartitionId, Status> {
-        let wanted = self.wanted(plan, metadata);
+    fn plan_statuses(
+        &self,
+        plan: Option<&ActivePlan>,
+        metadata: &Metadata,
+    ) -> SortedMap<PartitionId, Status> {
+        let wanted = self.unskipped_changes(plan, metadata);
         let statuses = wanted.map(|change| (change.partition, status(change, metadata, &self.disks)));
-        statuses.filter(|(_, status)| *status != Status::Over).collect()
+        statuses.filter(|(_, status)| *status != Status::Finished).collect()
     }
 
     /// Iterates over the changes in the current part of a plan that it does not skip.
-    fn wanted<'a>(
+    fn unskipped_changes<'a>(
         &'a self,
         plan: Option<&'a ActivePlan>,
         metadata: &'a Metadata,
     ) -> impl Iterator<Item = &'a Change> {
         let comparison = self.moves.goal.compare(metadata);
-        let changes = plan.into_iter().flat_map(|plan| self.moves.part(plan));
+        let changes = plan.into_iter().flat_map(|plan| self.moves.current_part(plan));
         changes.filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
     }
 
@@ -147,19 +151,19 @@ impl Controller {
         &mut self,
         now: Instant,
         plan: &ActivePlan,
-        left: &SortedMap<PartitionId, Status>,
+        remaining: &SortedMap<PartitionId, Status>,
     ) -> Option<Command> {
-        if left.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
-            self.moves.waits_since = None;
+        if remaining.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
+            self.moves.blocked_since = None;
             return None;
         }
         let is_skipped = |status: &Status| {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
-        let since = self.since.max(*self.moves.waits_since.get_or_insert(now));
+        let since = self.since.max(*self.moves.blocked_since.get_or_insert(now));
         let has_waited = since + self.settings.plan_patience <= self.moves.current_at(now);
-        if left.values().all(is_skipped) || has_waited {
-            return self.moves.pass(now, plan);
+        if remaining.values().all(is_skipped) || has_waited {
+            return self.moves.finish_part(now, plan);
         }
         None
     }
@@ -172,8 +176,9 @@ impl Controller {
         moving: &[(PartitionId, &Partition)],
         metadata: &Metadata,
     ) -> Vec<steps::Start> {
-        let copying =
-            moving.iter().filter(|(_, partition)| hindrance(partition, metadata, &self.disks).is_none());
+        let copying = moving
+            .iter()
+            .filter(|(_, partition)| reassignment_obstacle(partition, metadata, &self.disks).is_none());
         let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
             copying.map(|(id, _)| (*id, None)).collect();
         for (id, status) in statuses {
@@ -181,7 +186,7 @@ impl Controller {
                 targets.insert(id, Some(target));
             }
         }
-        let states: Vec<_> = targets.keys().map(|id| State::of(*id, metadata)).collect();
+        let states: Vec<_> = targets.keys().map(|id| PartitionState::of(*id, metadata)).collect();
         let steps = targets.into_iter().zip(&states).filter_map(|((partition, target), state)| {
             Some(Step { partition, state: state.as_ref()?.now(), target })
         });
@@ -190,7 +195,7 @@ impl Controller {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
-            if admitted == AT_ONCE
+            if admitted == REASSIGNMENTS_AT_ONCE
                 || added.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
             {
                 return false;
@@ -206,17 +211,17 @@ impl Controller {
 
     /// Cancels the reassignments of a canceled plan, and then ends it.
     fn revert(&mut self, now: Instant, plan: &ActivePlan, metadata: &Metadata) -> Vec<Command> {
-        let changes = self.moves.part(plan).iter();
-        let cancellations = changes.filter_map(|change| cancellation(change.partition, metadata));
-        let commands: Vec<Command> = cancellations.take(AT_ONCE).collect();
+        let changes = self.moves.current_part(plan).iter();
+        let cancellations = changes.filter_map(|change| cancel_command(change.partition, metadata));
+        let commands: Vec<Command> = cancellations.take(REASSIGNMENTS_AT_ONCE).collect();
         if !commands.is_empty() {
             return commands;
         }
-        let finish = self.moves.pass(now, plan);
+        let finish = self.moves.finish_part(now, plan);
         if finish.is_some() && self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)))
         {
             // A reassignment that was proposed before may still be committed. Start again, so that it is canceled, too.
-            self.moves.passed = 0;
+            self.moves.finished_changes = 0;
             return Vec::new();
         }
         finish.into_iter().collect()
@@ -233,16 +238,16 @@ impl Controller {
         let mut seen = BTreeSet::new();
         for (id, partition) in metadata.moving().take(QUERIED_MAX) {
             let Some(reassignment) = &partition.reassignment else { continue };
-            let blocked = hindrance(partition, metadata, &self.disks).map(MoveProgress::Blocked);
+            let blocked = reassignment_obstacle(partition, metadata, &self.disks).map(MoveProgress::Blocked);
             let progress = blocked.unwrap_or_else(|| self.disks.progress(id, partition));
             seen.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
         }
-        let planned = self.wanted(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
+        let planned = self.unskipped_changes(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
         for change in self.moves.repairs.values().chain(planned) {
             let progress = match status(change, metadata, &self.disks) {
-                Status::Over | Status::UnderWay => continue,
-                Status::Measuring | Status::Ready(_) => MoveProgress::Waiting,
+                Status::Finished | Status::UnderWay => continue,
+                Status::AwaitingReports | Status::Ready(_) => MoveProgress::Waiting,
                 Status::Blocked(obstacle) => MoveProgress::Blocked(obstacle),
             };
             if seen.insert(change.partition) {
@@ -256,17 +261,17 @@ impl Controller {
 }
 
 /// Returns the command that cancels the reassignment of a partition.
-fn cancellation(id: PartitionId, metadata: &Metadata) -> Option<Command> {
+fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
-    let moves = partition.reassignment.as_deref()?;
+    let reassignment = partition.reassignment.as_deref()?;
     // A reassignment continues if canceling it could lose records.
     let cancel = Command::CancelReassignment { partition: id, epoch: partition.epoch };
-    let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
-    may.then_some(cancel)
+    let is_safe = partition.keeps_everything(&reassignment.original) && metadata.judge(&cancel).is_ok();
+    is_safe.then_some(cancel)
 }
 
 /// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
-fn exclusion(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Command> {
+fn exclude_command(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
     let mut target = partition.replicas.clone();
@@ -291,6 +296,7 @@ pub fn schedule(
     is_refused: impl Fn(PartitionId) -> bool,
 ) -> steps::Schedule {
     let wanted = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
-    let states: SortedMap<_, _> = wanted.filter_map(|id| Some((id, State::of(id, metadata)?))).collect();
-    steps::next(&plan.changes, |id| states.get(&id).map(State::now), limits)
+    let states: SortedMap<_, _> =
+        wanted.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
+    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::now), limits)
 }

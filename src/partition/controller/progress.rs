@@ -15,7 +15,7 @@ use crate::partition::planner::Change;
 
 /// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
 /// to do for these.
-const PART: usize = 4096;
+const CHANGES_PER_PART: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Moves {
@@ -25,11 +25,11 @@ pub(super) struct Moves {
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
     /// Partition at which the comparison continues.
-    pub(super) compared_next: Option<PartitionId>,
+    pub(super) next_to_compare: Option<PartitionId>,
     /// Where the search runs, and its state.
     pub(super) search: SearchState,
     /// Earliest time of the next search.
-    pub(super) searches_at: Instant,
+    pub(super) next_search_at: Instant,
     /// The changes of the last search that are not done yet.
     pub(super) repairs: SortedMap<PartitionId, Change>,
     pub(super) draft: Option<Draft>,
@@ -42,9 +42,9 @@ pub(super) struct Moves {
     /// The plan to which the remaining fields refer, and whether it is being canceled.
     plan: Option<(PlanId, bool)>,
     /// Number of its changes that are finished.
-    pub(super) passed: usize,
+    pub(super) finished_changes: usize,
     /// Time since which all that is left of the current part is blocked.
-    pub(super) waits_since: Option<Instant>,
+    pub(super) blocked_since: Option<Instant>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
     refused: SortedMap<PartitionId, PartitionEpoch>,
     /// Partitions whose reassignment has failed, or that a repair has taken over.
@@ -87,7 +87,7 @@ impl Moves {
     /// Forgets the repairs, because they were computed for other nodes or another plan.
     pub(super) fn discard_repairs(&mut self, now: Instant) {
         self.repairs.clear();
-        self.searches_at = now;
+        self.next_search_at = now;
         if self.search == SearchState::Running {
             self.search = SearchState::Outdated;
         }
@@ -97,8 +97,8 @@ impl Moves {
     pub(super) fn follow_plan(&mut self, metadata: &Metadata) {
         let plan = metadata.plan().map(|plan| (plan.id, plan.is_cancelled));
         if core::mem::replace(&mut self.plan, plan) != plan {
-            self.passed = 0;
-            self.waits_since = None;
+            self.finished_changes = 0;
+            self.blocked_since = None;
             self.refused.clear();
             self.abandoned.clear();
         }
@@ -107,17 +107,17 @@ impl Moves {
     }
 
     /// Returns the changes of a plan that are to be processed now.
-    pub(super) fn part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
-        let rest = &plan.changes[self.passed.min(plan.changes.len())..];
-        &rest[..rest.len().min(Knob::PartitionsPerStep.or(PART))]
+    pub(super) fn current_part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
+        let rest = &plan.changes[self.finished_changes.min(plan.changes.len())..];
+        &rest[..rest.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART))]
     }
 
     /// Passes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
     /// ends.
-    pub(super) fn pass(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
-        self.passed += self.part(plan).len();
-        self.waits_since = None;
-        if self.passed < plan.changes.len() {
+    pub(super) fn finish_part(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
+        self.finished_changes += self.current_part(plan).len();
+        self.blocked_since = None;
+        if self.finished_changes < plan.changes.len() {
             self.next_check = now;
             return None;
         }
@@ -136,21 +136,22 @@ impl Moves {
     /// Records that a reassignment has failed. If the partition still has to move, the next search finds another way.
     pub(super) fn abandon(&mut self, id: PartitionId) {
         self.repairs.remove(&id);
-        self.take_from_plan(id);
+        self.exclude_from_plan(id);
     }
 
     /// Makes the plan leave out a partition.
-    pub(super) fn take_from_plan(&mut self, id: PartitionId) {
+    pub(super) fn exclude_from_plan(&mut self, id: PartitionId) {
         if self.plan.is_some() {
             self.abandoned.insert(id);
         }
     }
 
     /// Records a rejected reassignment, so that the plan does not try it again until the partition changes.
-    pub(super) fn note_refusal(&mut self, command: &Command, refusal: &Refusal) {
-        let passes = matches!(refusal, Refusal::PartitionEpochStale { .. } | Refusal::NodeIsNotActive(_));
+    pub(super) fn record_refusal(&mut self, command: &Command, refusal: &Refusal) {
+        let is_transient =
+            matches!(refusal, Refusal::PartitionEpochStale { .. } | Refusal::NodeIsNotActive(_));
         if let Command::StartReassignment { partition, epoch, .. } = command
-            && !passes
+            && !is_transient
         {
             self.repairs.remove(partition);
             self.refused.insert(*partition, *epoch);

@@ -17,7 +17,7 @@ use crate::partition::metadata::Metadata;
 /// Maximum number of partitions that one review compares with their topics.
 const COMPARED_MAX: usize = 1024;
 /// Number of heartbeat intervals between two searches, unless a node, a plan or a replication factor has changed.
-const SEARCHES_EVERY: u32 = 10;
+const SEARCH_INTERVAL_HEARTBEATS: u32 = 10;
 
 impl Controller {
     /// Makes the driver run all further searches.
@@ -65,19 +65,20 @@ impl Controller {
 
     /// Returns whether to evacuate a node: it is draining, is not a member of the Raft group, has a successor, or was
     /// unavailable for too long.
-    pub(super) fn is_given_up(
+    pub(super) fn should_evacuate(
         &self,
         now: Instant,
         node: NodeId,
         metadata: &Metadata,
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> bool {
-        let patience = self.settings.replace_after;
-        let away = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
+        let timeout = self.settings.replace_after;
+        let fenced_for = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
         let is_fetching = self.watches.get(&node).is_some_and(|watch| watch.speed.lacks_state);
-        let is_replaced = !is_fetching && !patience.is_zero() && away.is_some_and(|away| away >= patience);
+        let is_replaced =
+            !is_fetching && !timeout.is_zero() && fenced_for.is_some_and(|fenced_for| fenced_for >= timeout);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
-        let is_superseded = away.is_some() && self.moves.superseded.contains(&node);
+        let is_superseded = fenced_for.is_some() && self.moves.superseded.contains(&node);
         is_draining || is_replaced || is_superseded || !observation(node).is_member
     }
 
@@ -89,7 +90,7 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) {
         let goal = self.goal(now, metadata, observation);
-        let has_changed = goal.given_up != self.moves.goal.given_up;
+        let has_changed = goal.evacuating != self.moves.goal.evacuating;
         if has_changed || metadata.last_plan() != self.moves.last_plan {
             self.moves.discard_repairs(now);
         }
@@ -101,10 +102,12 @@ impl Controller {
         let is_plan_changing = self.moves.draft.is_some()
             || metadata.plan().is_some_and(|plan| !plan.is_complete || plan.is_cancelled);
         let is_idle = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
-        if is_plan_changing || !is_idle || now < self.moves.searches_at || !self.finds_difference(metadata) {
+        if is_plan_changing || !is_idle || now < self.moves.next_search_at || !self.finds_difference(metadata)
+        {
             return;
         }
-        self.moves.searches_at = now + self.settings.beat_interval.saturating_mul(SEARCHES_EVERY);
+        self.moves.next_search_at =
+            now + self.settings.beat_interval.saturating_mul(SEARCH_INTERVAL_HEARTBEATS);
         if self.moves.search == SearchState::Inline {
             self.adopt(find(&self.moves.goal.compare(metadata), &self.disks, &self.moves.skipped()));
         } else {
@@ -124,7 +127,9 @@ impl Controller {
             watch.is_some_and(|watch| watch.fenced_for(now) >= Some(self.settings.plan_patience))
         };
         Goal {
-            given_up: nodes().filter(|node| self.is_given_up(now, *node, metadata, observation)).collect(),
+            evacuating: nodes()
+                .filter(|node| self.should_evacuate(now, *node, metadata, observation))
+                .collect(),
             stuck: nodes().filter(|node| is_absent(node) || self.disks.is_full(*node)).collect(),
             only_evacuates: self.settings.replace_after.is_zero(),
         }
@@ -134,17 +139,17 @@ impl Controller {
     fn finds_difference(&mut self, metadata: &Metadata) -> bool {
         let goal = &self.moves.goal;
         if !self.moves.repairs.is_empty()
-            || goal.given_up.iter().any(|node| metadata.replica_count(*node) > 0)
+            || goal.evacuating.iter().any(|node| metadata.replica_count(*node) > 0)
         {
             return true;
         }
         let comparison = goal.compare(metadata);
-        let first = self.moves.compared_next.take().or_else(|| Some(metadata.all_partitions().next()?.0));
+        let first = self.moves.next_to_compare.take().or_else(|| Some(metadata.all_partitions().next()?.0));
         let Some(first) = first else { return false };
         for (compared, (id, partition)) in metadata.partitions_from(first).enumerate() {
             let differs = comparison.difference(id, partition).is_some();
             if differs || compared == COMPARED_MAX {
-                self.moves.compared_next = Some(id);
+                self.moves.next_to_compare = Some(id);
                 return differs;
             }
         }
@@ -153,7 +158,7 @@ impl Controller {
 
     fn adopt(&mut self, Repairs { changes, is_plan }: Repairs) {
         self.moves.repairs.clear();
-        self.disks.doubt_nodes();
+        self.disks.reset_liveness();
         if is_plan {
             self.moves.draft = Some(Draft { changes, has_begun: false });
         } else {

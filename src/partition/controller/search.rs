@@ -66,7 +66,7 @@ impl Search {
 /// Finds the repairs. A partition for which no node has room gets a change all the same, which waits until one has.
 pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSet<PartitionId>) -> Repairs {
     let Comparison { goal, metadata, .. } = *comparison;
-    let (nodes, mut placements) = problem(comparison, &planned(comparison, disks, skipped));
+    let (nodes, mut placements) = planner_input(comparison, &planned_targets(comparison, disks, skipped));
     let mut reserved = disks.clone();
     let mut changes = solve(&nodes, &placements, metadata, &mut |id, node| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
@@ -77,11 +77,11 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
         fits
     });
     let is_blocked =
-        |change: &Change| matches!(status(change, metadata, disks), Status::Blocked(_) | Status::Over);
+        |change: &Change| matches!(status(change, metadata, disks), Status::Blocked(_) | Status::Finished);
     let evacuates = |change: &Change| {
         let replicas =
             metadata.partition(change.partition).into_iter().flat_map(|partition| &partition.replicas);
-        replicas.filter(|node| goal.given_up.contains(node)).any(|node| !change.to.contains(node))
+        replicas.filter(|node| goal.evacuating.contains(node)).any(|node| !change.to.contains(node))
     };
     if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !is_blocked(change)) {
         changes.retain(|change| !is_blocked(change));
@@ -98,7 +98,7 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
 }
 
 /// Returns the targets of the partitions that the active plan is going to move, unless they would need an evacuation.
-fn planned<'a>(
+fn planned_targets<'a>(
     comparison: &Comparison<'a>,
     disks: &Disks,
     skipped: &BTreeSet<PartitionId>,
@@ -106,8 +106,8 @@ fn planned<'a>(
     let Comparison { goal, metadata, .. } = *comparison;
     let is_pending = |change: &&Change| {
         !skipped.contains(&change.partition)
-            && !change.to.iter().any(|node| goal.given_up.contains(node))
-            && !matches!(status(change, metadata, disks), Status::Over | Status::Blocked(_))
+            && !change.to.iter().any(|node| goal.evacuating.contains(node))
+            && !matches!(status(change, metadata, disks), Status::Finished | Status::Blocked(_))
     };
     let changes = metadata.plan().into_iter().flat_map(|plan| &plan.changes);
     changes.filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
@@ -117,9 +117,9 @@ fn planned<'a>(
 ///
 /// A move completes only when all its replicas are in sync. So a partition also leaves its stuck replicas, unless it merely
 /// spans too few racks.
-fn problem(
+fn planner_input(
     comparison: &Comparison<'_>,
-    planned: &SortedMap<PartitionId, &[NodeId]>,
+    planned_targets: &SortedMap<PartitionId, &[NodeId]>,
 ) -> (Vec<PlanNode>, Vec<Placement>) {
     let Comparison { goal, metadata, .. } = *comparison;
     let mut burdens: SortedMap<NodeId, u64> = SortedMap::new();
@@ -127,7 +127,7 @@ fn problem(
     for (mut placement, (id, partition)) in
         planning::placements(metadata).into_iter().zip(metadata.all_partitions())
     {
-        match (planned.get(&id).copied(), comparison.difference(id, partition)) {
+        match (planned_targets.get(&id).copied(), comparison.difference(id, partition)) {
             (None, Some(MoveReason::TooFewRacks)) => placements.push(placement),
             (None, Some(_)) => {
                 placement.replicas.retain(|node| !goal.is_stuck(*node, partition));
@@ -140,7 +140,7 @@ fn problem(
             }
         }
     }
-    let mut nodes = planning::nodes(metadata, |node| goal.given_up.contains(&node));
+    let mut nodes = planning::nodes(metadata, |node| goal.evacuating.contains(&node));
     for node in &mut nodes {
         node.burden = burdens.get(&node.id).copied().unwrap_or(0);
     }
@@ -163,14 +163,14 @@ fn solve(
         let from = partition.target().to_vec();
         let mut to = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
         // A draining node keeps a replica that no other node takes.
-        let fewest = from.len().min(usize::from(spec.replicas));
+        let replicas_min = from.len().min(usize::from(spec.replicas));
         for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
-            if to.len() < fewest && !to.contains(node) {
+            if to.len() < replicas_min && !to.contains(node) {
                 to.push(*node);
             }
         }
         let is_same = to.len() == from.len() && to.iter().all(|node| from.contains(node));
-        let is_enough = to.len() >= fewest.max(usize::from(spec.min_in_sync));
+        let is_enough = to.len() >= replicas_min.max(usize::from(spec.min_in_sync));
         (is_enough && !is_same).then_some(Change { partition: placement.partition, from, to })
     };
     placements.iter().filter_map(complete).collect()

@@ -11,27 +11,27 @@ use crate::partition::planner::steps::{self, ChangeProgress};
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Status {
     /// It is done, or another command has reassigned the partition.
-    Over,
+    Finished,
     UnderWay,
     /// Its next reassignment waits for the reports of its nodes.
-    Measuring,
+    AwaitingReports,
     /// Its next reassignment can start, with this target.
     Ready(Vec<NodeId>),
     Blocked(MoveObstacle),
 }
 
 /// A partition in the form that the [steps] need.
-pub(super) struct State<'a> {
+pub(super) struct PartitionState<'a> {
     partition: &'a Partition,
     adding: Vec<NodeId>,
     min_in_sync: usize,
 }
 
-impl<'a> State<'a> {
-    pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<State<'a>> {
+impl<'a> PartitionState<'a> {
+    pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<PartitionState<'a>> {
         let partition = metadata.partition(id)?;
         let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
-        Some(State { partition, adding: partition.adding().collect(), min_in_sync })
+        Some(PartitionState { partition, adding: partition.adding().collect(), min_in_sync })
     }
 
     pub(super) fn now(&self) -> steps::Now<'_> {
@@ -47,15 +47,15 @@ impl<'a> State<'a> {
 }
 
 pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Status {
-    let Some(state) = State::of(change.partition, metadata) else { return Status::Over };
+    let Some(state) = PartitionState::of(change.partition, metadata) else { return Status::Finished };
     let partition = state.partition;
-    if let Some(target) = redirection(change, partition, metadata, disks) {
+    if let Some(target) = redirected_target(change, partition, metadata, disks) {
         return status_of_start(change.partition, partition, target, metadata, disks);
     }
     match steps::change_progress(change, &state.now()) {
-        ChangeProgress::Done | ChangeProgress::Stale => Status::Over,
+        ChangeProgress::Done | ChangeProgress::Stale => Status::Finished,
         ChangeProgress::UnderWay => {
-            hindrance(partition, metadata, disks).map_or(Status::UnderWay, Status::Blocked)
+            reassignment_obstacle(partition, metadata, disks).map_or(Status::UnderWay, Status::Blocked)
         }
         ChangeProgress::Next(target) => {
             let is_reordering = target.len() == partition.replicas.len()
@@ -72,7 +72,11 @@ pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Sta
 }
 
 /// Returns what keeps the reassignment of a partition from completing.
-pub(super) fn hindrance(partition: &Partition, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
+pub(super) fn reassignment_obstacle(
+    partition: &Partition,
+    metadata: &Metadata,
+    disks: &Disks,
+) -> Option<MoveObstacle> {
     if partition.leader.is_none() {
         return Some(MoveObstacle::NoLeader);
     }
@@ -102,11 +106,11 @@ fn status_of_start(
     if let Some(obstacle) = added().find_map(obstacle) {
         Status::Blocked(obstacle)
     } else if is_shrinking && !target.iter().all(|node| disks.is_alive(*node, metadata)) {
-        Status::Measuring
-    } else if added().all(|node| disks.are_known(id, leader, node, metadata)) {
+        Status::AwaitingReports
+    } else if added().all(|node| disks.has_reports(id, leader, node, metadata)) {
         Status::Ready(target)
     } else {
-        Status::Measuring
+        Status::AwaitingReports
     }
 }
 
@@ -114,14 +118,14 @@ fn status_of_start(
 ///
 /// A reassignment cannot always be canceled instead, since its new replicas may be among those that acknowledged records.
 /// For the same reason all complete replicas stay until there are enough others. Then the change continues from there.
-fn redirection(
+fn redirected_target(
     change: &Change,
     partition: &Partition,
     metadata: &Metadata,
     disks: &Disks,
 ) -> Option<Vec<NodeId>> {
-    let moves = partition.reassignment.as_deref()?;
-    if moves.target != change.from || hindrance(partition, metadata, disks).is_none() {
+    let reassignment = partition.reassignment.as_deref()?;
+    if reassignment.target != change.from || reassignment_obstacle(partition, metadata, disks).is_none() {
         return None;
     }
     let others = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));

@@ -33,19 +33,19 @@ impl Controller {
     /// If its changes match those that this controller has planned, it submits the next part. Otherwise the plan has
     /// another author. It is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
     fn continue_submission(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
-        let so_far = plan.changes.len();
+        let submitted = plan.changes.len();
         if let Some(draft) = &mut self.moves.draft
-            && draft.changes.len() > so_far
-            && is_last_part(&plan.changes, &draft.changes[..so_far])
+            && draft.changes.len() > submitted
+            && is_last_part(&plan.changes, &draft.changes[..submitted])
         {
             draft.has_begun = true;
-            let further = PlanPart::Further { plan: plan.id, from: saturating_u32(so_far) };
-            return Some(submission(further, &draft.changes[so_far..]));
+            let further = PlanPart::Further { plan: plan.id, from: saturating_u32(submitted) };
+            return Some(submission(further, &draft.changes[submitted..]));
         }
         self.moves.draft = None;
-        let (id, length, since) = *self.moves.foreign_plan.get_or_insert((plan.id, so_far, now));
-        if (id, length) != (plan.id, so_far) {
-            self.moves.foreign_plan = Some((plan.id, so_far, now));
+        let (id, length, since) = *self.moves.foreign_plan.get_or_insert((plan.id, submitted, now));
+        if (id, length) != (plan.id, submitted) {
+            self.moves.foreign_plan = Some((plan.id, submitted, now));
             return None;
         }
         let is_abandoned = now.saturating_since(since) >= self.settings.plan_patience;

@@ -83,40 +83,42 @@ impl Controller {
         let unwatched = Watch::default();
         let watch = self.watches.get(&node).unwrap_or(&unwatched);
         let is_fresh =
-            |sender: &&HeartbeatSender| now.saturating_since(sender.heard) < self.settings.fence_delay;
+            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
         // The directory of the cluster contains the token of the node's disk. A late heartbeat from another disk is
         // ignored.
         let is_its_disk =
-            |claim: &&HeartbeatSender| observation.token.is_none_or(|token| token == claim.process().0);
-        let claim = watch.claim.as_ref().filter(is_fresh).filter(is_its_disk);
-        let claim = claim.filter(|claim| !claim.beat.is_leaving);
+            |claimant: &&HeartbeatSender| observation.token.is_none_or(|token| token == claimant.process().0);
+        let claimant = watch.claimant.as_ref().filter(is_fresh).filter(is_its_disk);
+        let claimant = claimant.filter(|claimant| !claimant.heartbeat.is_leaving);
         let Some(record) = metadata.node(node) else {
             // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
-            return claim
+            return claimant
                 .filter(|_| observation.is_member)
-                .map_or(Verdict::Unknown, |claim| register(claim, metadata));
+                .map_or(Verdict::Unknown, |claimant| register(claimant, metadata));
         };
-        if let Some(claim) = claim {
+        if let Some(claimant) = claimant {
             // Only one process at a time can lock the disk, so the previous process is gone.
-            let is_successor = claim.process().0 == record.token;
-            let is_doubled = !is_successor && watch.sender.as_ref().is_some_and(|sender| is_fresh(&sender));
+            let is_successor = claimant.process().0 == record.token;
+            let is_duplicate = !is_successor && watch.sender.as_ref().is_some_and(|sender| is_fresh(&sender));
             match record.state {
-                NodeState::Fenced | NodeState::Active if is_doubled => return Verdict::Doubled,
-                NodeState::Fenced if observation.is_member => return register(claim, metadata),
+                NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
+                NodeState::Fenced if observation.is_member => return register(claimant, metadata),
                 NodeState::Active | NodeState::ShuttingDown if is_successor => {
                     return Verdict::Fence(FenceReason::Restarted);
                 }
                 NodeState::Fenced | NodeState::Active | NodeState::ShuttingDown => {}
             }
         }
-        let life =
-            observation.hint.filter(|hint| u64::from(hint.boot) == low_half(record)).map(|hint| hint.life);
+        let life = observation
+            .hint
+            .filter(|hint| u64::from(hint.boot) == boot_low_bits(record))
+            .map(|hint| hint.life);
         match record.state {
             NodeState::Fenced => {
                 self.verdict_on_fenced(now, node, record, watch, (metadata, observation), life)
             }
             NodeState::Active | NodeState::ShuttingDown => {
-                self.verdict_on_present(now, record, watch, observation.is_member, life)
+                self.verdict_on_unfenced(now, record, watch, observation.is_member, life)
             }
         }
     }
@@ -135,26 +137,26 @@ impl Controller {
             return if is_empty { Verdict::Forget } else { Verdict::Away };
         }
         let is_fresh =
-            |sender: &&HeartbeatSender| now.saturating_since(sender.heard) < self.settings.fence_delay;
+            |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
         let Some(sender) = watch.sender.as_ref().filter(is_fresh) else { return Verdict::Away };
         if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
             return Verdict::Barred;
         }
-        if sender.beat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
+        if sender.heartbeat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
             return Verdict::Away;
         }
-        if sender.beat.applied.value() < record.epoch.value() || watch.speed.lacks_state {
+        if sender.heartbeat.applied.value() < record.epoch.value() || watch.speed.lacks_state {
             return Verdict::Behind;
         }
         // The time since the last heartbeat does not count.
-        let steady = sender.heard.saturating_since(sender.steady_since);
-        match self.hold(now, record, watch).checked_sub(steady).filter(|left| !left.is_zero()) {
-            Some(left) => Verdict::Held(left),
+        let steady = sender.received_at.saturating_since(sender.steady_since);
+        match self.hold(now, record, watch).checked_sub(steady).filter(|remaining| !remaining.is_zero()) {
+            Some(remaining) => Verdict::Held(remaining),
             None => Verdict::Unfence,
         }
     }
 
-    fn verdict_on_present(
+    fn verdict_on_unfenced(
         &self,
         now: Instant,
         record: &NodeRecord,
@@ -163,9 +165,9 @@ impl Controller {
         life: Option<Life>,
     ) -> Verdict {
         let delay = self.settings.fence_delay;
-        let longest = self.settings.silence_max;
+        let silence_max = self.settings.silence_max;
         let silence = self.silence(now, watch);
-        let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.beat.is_leaving);
+        let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
         let is_stopping = record.state == NodeState::ShuttingDown;
         if is_leaving || life == Some(Life::Left) || is_stopping {
             let is_gone = life == Some(Life::Left) || silence >= delay;
@@ -177,24 +179,26 @@ impl Controller {
         }
         let is_dead = life == Some(Life::Dead);
         // Gossip has no news of a removed member.
-        let until = if is_dead || !is_member { delay } else { longest };
-        if silence >= until {
+        let timeout = if is_dead || !is_member { delay } else { silence_max };
+        if silence >= timeout {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
-        if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + longest <= now) {
+        if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + silence_max <= now) {
             // Released clients decode the metadata, and would fail on a reason of its own.
             return Verdict::Fence(FenceReason::New);
         }
         if silence < self.settings.beat_interval.saturating_mul(2) {
             Verdict::Well
         } else {
-            Verdict::Silent(until - silence)
+            Verdict::Silent(timeout - silence)
         }
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
     pub(super) fn silence(&self, now: Instant, watch: &Watch) -> Duration {
-        now.saturating_since(watch.heard().map_or(self.since, |heard| heard.max(self.since)))
+        now.saturating_since(
+            watch.last_heartbeat().map_or(self.since, |received_at| received_at.max(self.since)),
+        )
     }
 
     /// Returns how long a fenced node must send heartbeats before it is unfenced.
@@ -211,7 +215,7 @@ impl Controller {
     pub(super) fn command_for(&self, id: NodeId, verdict: &Verdict, metadata: &Metadata) -> Option<Command> {
         let watch = self.watches.get(&id)?;
         if *verdict == Verdict::Register {
-            let mut registration = watch.claim.as_ref()?.beat.registration.clone();
+            let mut registration = watch.claimant.as_ref()?.heartbeat.registration.clone();
             registration.known = metadata.node(id).map(|record| record.epoch);
             return Some(Command::RegisterNode(registration));
         }
@@ -222,7 +226,7 @@ impl Controller {
         match verdict {
             Verdict::Fence(reason) => Some(Command::FenceNode { node, epoch, seen, reason: *reason }),
             Verdict::Unfence => {
-                let applied = watch.sender.as_ref()?.beat.applied;
+                let applied = watch.sender.as_ref()?.heartbeat.applied;
                 Some(Command::UnfenceNode { node, epoch, seen, applied })
             }
             Verdict::Relieve => Some(Command::BeginShutdown { node, epoch, seen }),
@@ -243,11 +247,11 @@ impl Controller {
 }
 
 /// Returns the verdict for an unregistered process. A registration that the metadata would reject is not proposed.
-fn register(claim: &HeartbeatSender, metadata: &Metadata) -> Verdict {
-    let is_fit = claim.beat.registration.features >= metadata.feature_level();
-    if is_fit { Verdict::Register } else { Verdict::Outdated }
+fn register(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
+    let supports_level = claimant.heartbeat.registration.features >= metadata.feature_level();
+    if supports_level { Verdict::Register } else { Verdict::Outdated }
 }
 
-fn low_half(record: &NodeRecord) -> u64 {
+fn boot_low_bits(record: &NodeRecord) -> u64 {
     record.boot.value() & u64::from(u32::MAX)
 }

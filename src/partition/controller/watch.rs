@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::partition::metadata::{NodeRecord, NodeState};
 
 /// Time without a heartbeat after which a node that is not in the metadata is forgotten.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+const UNREGISTERED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of recent fencings that are counted. With so many doublings, any hold time has reached its maximum.
 const FLAPS_MAX: u32 = 16;
 
@@ -19,16 +19,16 @@ const FLAPS_MAX: u32 = 16;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct HeartbeatSender {
     /// Its last heartbeat.
-    pub beat: Heartbeat,
+    pub heartbeat: Heartbeat,
     /// Time at which that heartbeat arrived.
-    pub heard: Instant,
+    pub received_at: Instant,
     /// Start of the current period without a gap between heartbeats.
     pub steady_since: Instant,
 }
 
 impl HeartbeatSender {
     pub(super) fn process(&self) -> (Token, BootId) {
-        (self.beat.registration.token, self.beat.registration.boot)
+        (self.heartbeat.registration.token, self.heartbeat.registration.boot)
     }
 }
 
@@ -38,11 +38,11 @@ pub(super) struct UnfitPeriods {
     /// Start of the present one.
     pub since: Option<Instant>,
     /// Whether it has lasted long enough for the node to lose its leaderships.
-    pub has_lasted: bool,
+    pub is_sustained: bool,
     /// Number of recent ones that have.
     pub count: u32,
     /// Time before which the node gets no leadership.
-    pub waits_until: Instant,
+    pub ineligible_until: Instant,
 }
 
 /// What the controller remembers of a node.
@@ -51,13 +51,13 @@ pub(super) struct Watch {
     /// The process that is registered in the metadata.
     pub sender: Option<HeartbeatSender>,
     /// Another process that sends heartbeats with the same ID: a later one, or one with another disk.
-    pub claim: Option<HeartbeatSender>,
+    pub claimant: Option<HeartbeatSender>,
     /// Number of recent fencings, as of `last_fence`.
     pub flaps: u32,
     /// Time of the last fencing.
     pub last_fence: Option<Instant>,
     /// Whether the node leads all partitions that it is preferred for.
-    pub is_settled: bool,
+    pub leads_all_preferred: bool,
     pub speed: Speed,
     pub unfit: UnfitPeriods,
     fenced_since: Option<Instant>,
@@ -66,33 +66,39 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Handles a heartbeat. If the last one is older than `gap`, a new steady period begins.
-    pub(super) fn hear(&mut self, now: Instant, beat: Heartbeat, record: Option<&NodeRecord>, gap: Duration) {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: Instant,
+        heartbeat: Heartbeat,
+        record: Option<&NodeRecord>,
+        gap: Duration,
+    ) {
         if let Some(record) = record {
-            self.note_registration(record);
+            self.reclassify_senders(record);
         }
-        let process = (beat.registration.token, beat.registration.boot);
-        let known = record.map(|record| (record.token, record.boot));
+        let process = (heartbeat.registration.token, heartbeat.registration.boot);
+        let registered = record.map(|record| (record.token, record.boot));
         if record.is_some_and(|record| is_predecessor(process, record)) {
             // The heartbeat is from an older process with the same disk. That process is gone, and its heartbeat
             // arrived late.
             return;
         }
-        let place = if known == Some(process) { &mut self.sender } else { &mut self.claim };
+        let slot = if registered == Some(process) { &mut self.sender } else { &mut self.claimant };
         let is_same = |sender: &&HeartbeatSender| sender.process() == process;
-        let before =
-            place.as_ref().filter(is_same).filter(|sender| now.saturating_since(sender.heard) <= gap);
-        let steady_since = before.map_or(now, |sender| sender.steady_since);
-        *place = Some(HeartbeatSender { beat, heard: now, steady_since });
+        let previous =
+            slot.as_ref().filter(is_same).filter(|sender| now.saturating_since(sender.received_at) <= gap);
+        let steady_since = previous.map_or(now, |sender| sender.steady_since);
+        *slot = Some(HeartbeatSender { heartbeat, received_at: now, steady_since });
     }
 
     /// Updates the watch from the node's record in the metadata.
-    pub(super) fn note_state(&mut self, now: Instant, record: &NodeRecord) {
-        self.note_registration(record);
+    pub(super) fn update_state(&mut self, now: Instant, record: &NodeRecord) {
+        self.reclassify_senders(record);
         match record.state {
             NodeState::Fenced => {
                 self.fenced_since.get_or_insert(now);
                 self.active_since = None;
-                self.is_settled = false;
+                self.leads_all_preferred = false;
             }
             NodeState::Active => {
                 self.active_since.get_or_insert(now);
@@ -108,19 +114,19 @@ impl Watch {
     /// Reclassifies the heartbeats that arrived before the current process was registered.
     ///
     /// This must precede its next heartbeat, which its earlier claim would otherwise overwrite.
-    fn note_registration(&mut self, record: &NodeRecord) {
-        let known = (record.token, record.boot);
-        if self.sender.as_ref().is_some_and(|sender| sender.process() != known) {
+    fn reclassify_senders(&mut self, record: &NodeRecord) {
+        let registered = (record.token, record.boot);
+        if self.sender.as_ref().is_some_and(|sender| sender.process() != registered) {
             self.sender = None;
         }
-        if let Some(claim) = self.claim.take_if(|claim| claim.process() == known) {
-            self.sender = Some(claim);
+        if let Some(claimant) = self.claimant.take_if(|claimant| claimant.process() == registered) {
+            self.sender = Some(claimant);
         }
-        self.claim.take_if(|claim| is_predecessor(claim.process(), record));
+        self.claimant.take_if(|claimant| is_predecessor(claimant.process(), record));
     }
 
     /// Counts a fencing.
-    pub(super) fn note_fence(&mut self, now: Instant, calm: Duration) {
+    pub(super) fn record_fencing(&mut self, now: Instant, calm: Duration) {
         self.flaps = self.flaps_now(now, calm).saturating_add(1).min(FLAPS_MAX);
         self.last_fence = Some(now);
         if let Some(sender) = &mut self.sender {
@@ -136,8 +142,8 @@ impl Watch {
     }
 
     /// Returns the time of the last heartbeat of the process that is registered in the metadata.
-    pub(super) fn heard(&self) -> Option<Instant> {
-        self.sender.as_ref().map(|sender| sender.heard)
+    pub(super) fn last_heartbeat(&self) -> Option<Instant> {
+        self.sender.as_ref().map(|sender| sender.received_at)
     }
 
     /// Returns how long the node has been fenced, as far as this controller has seen.
@@ -150,9 +156,10 @@ impl Watch {
         self.active_since.map(|since| now.saturating_since(since))
     }
 
-    pub(super) fn was_heard_lately(&self, now: Instant) -> bool {
-        let heard = [&self.sender, &self.claim].into_iter().flatten().map(|sender| sender.heard).max();
-        heard.is_some_and(|heard| now.saturating_since(heard) < FORGOTTEN_AFTER)
+    pub(super) fn has_recent_heartbeat(&self, now: Instant) -> bool {
+        let received_at =
+            [&self.sender, &self.claimant].into_iter().flatten().map(|sender| sender.received_at).max();
+        received_at.is_some_and(|received_at| now.saturating_since(received_at) < UNREGISTERED_TIMEOUT)
     }
 }
 

@@ -464,18 +464,18 @@ impl<T> Log<T> {
 
     /// Inserts a batch at its offset. If there is one already, replaces the location of its records.
     pub fn place(&mut self, entry: Entry<T>) {
-        let place = self.batches.partition_point(|batch| batch.first < entry.first);
-        match self.batches.get_mut(place) {
+        let position = self.batches.partition_point(|batch| batch.first < entry.first);
+        match self.batches.get_mut(position) {
             Some(batch) if batch.first == entry.first => batch.records = entry.records,
-            Some(_) | None => self.batches.insert(place, entry),
+            Some(_) | None => self.batches.insert(position, entry),
         }
     }
 
     /// Returns the batch that begins at this offset.
     #[must_use]
     pub fn find(&self, first: Offset) -> Option<&Entry<T>> {
-        let place = self.batches.partition_point(|batch| batch.first < first);
-        self.batches.get(place).filter(|batch| batch.first == first)
+        let position = self.batches.partition_point(|batch| batch.first < first);
+        self.batches.get(position).filter(|batch| batch.first == first)
     }
 
     /// Returns whether the batches cover the log from start to end without a gap.
@@ -494,14 +494,14 @@ impl<T> Log<T> {
 
     /// Returns the batches that match a [`Read`].
     pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
-        let place = self.batches.partition_point(|batch| batch.end() <= read.from);
+        let position = self.batches.partition_point(|batch| batch.end() <= read.from);
         let until = read.until;
-        let mut left = read.bytes;
+        let mut remaining = read.bytes;
         let mut is_first = true;
-        self.batches.iter().skip(place).take_while(move |batch| {
+        self.batches.iter().skip(position).take_while(move |batch| {
             let bytes = to_usize(batch.length);
-            let fits = is_first || (batch.end() <= until && bytes <= left);
-            left = left.saturating_sub(bytes);
+            let fits = is_first || (batch.end() <= until && bytes <= remaining);
+            remaining = remaining.saturating_sub(bytes);
             is_first = false;
             fits
         })
@@ -529,11 +529,11 @@ impl<T> Logs<T> {
 impl<T> Log<T> {
     /// Inserts a batch in place of all batches that overlap it.
     pub(crate) fn replace(&mut self, entry: Entry<T>) {
-        let place = self.batches.partition_point(|batch| batch.end() <= entry.first);
-        while self.batches.get(place).is_some_and(|batch| batch.first < entry.end()) {
-            self.batches.remove(place);
+        let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
+        while self.batches.get(position).is_some_and(|batch| batch.first < entry.end()) {
+            self.batches.remove(position);
         }
-        self.batches.insert(place, entry);
+        self.batches.insert(position, entry);
     }
 }
 
@@ -541,10 +541,10 @@ impl<T> Log<T> {
 impl Log<()> {
     /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
-        let place = self.batches.partition_point(|batch| batch.end() <= entry.first);
+        let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
         let is_covered = |batch: &&Entry<()>| batch.length == 0 && batch.first < entry.end();
-        if let Some(lost) = self.batches.get(place).filter(is_covered).cloned() {
-            self.batches.remove(place);
+        if let Some(lost) = self.batches.get(position).filter(is_covered).cloned() {
+            self.batches.remove(position);
             for rest in lost.around(&entry) {
                 self.place(rest);
             }

@@ -42,17 +42,17 @@ impl Summaries {
         // A tombstone log has no high watermark, and only committed batches are deleted.
         let committed = if partition.tombstones_of().is_some() { entry.end() } else { high_watermark };
         let runs = self.0.entry(partition).or_default();
-        make_room(runs, entry);
-        let mut place = runs.partition_point(|run| run.start < entry.end());
-        let joins = |before: &Stored| entry.length > 0 && placeholder(before).is_none();
-        match runs[..place].last() {
+        carve_placeholder(runs, entry);
+        let mut position = runs.partition_point(|run| run.start < entry.end());
+        let can_merge = |before: &Stored| entry.length > 0 && placeholder(before).is_none();
+        match runs[..position].last() {
             Some(before) if entry.first < before.end => return,
-            Some(before) if entry.first == before.end && joins(before) => place -= 1,
-            Some(_) | None => runs.insert(place, Stored::new(partition, entry.first, Offset::default())),
+            Some(before) if entry.first == before.end && can_merge(before) => position -= 1,
+            Some(_) | None => runs.insert(position, Stored::new(partition, entry.first, Offset::default())),
         }
-        runs[place].push(entry);
+        runs[position].push(entry);
         if let Some(stamp) = entry.stamp {
-            runs[place].producers.keep_recent(stamp.producer, committed);
+            runs[position].producers.keep_recent(stamp.producer, committed);
         }
     }
 
@@ -104,18 +104,18 @@ impl Summaries {
 }
 
 /// Removes the offsets of a batch from the placeholder that has them, if there is one.
-fn make_room<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
-    let place = runs.partition_point(|run| run.end <= entry.first);
-    let Some(lost) = runs.get(place).filter(|run| run.start < entry.end()).and_then(placeholder) else {
+fn carve_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
+    let position = runs.partition_point(|run| run.end <= entry.first);
+    let Some(lost) = runs.get(position).filter(|run| run.start < entry.end()).and_then(placeholder) else {
         return;
     };
-    let partition = runs[place].partition;
+    let partition = runs[position].partition;
     let run = |rest: Entry<()>| {
         let mut run = Stored::new(partition, rest.first, Offset::default());
         run.push(&rest);
         run
     };
-    runs.splice(place..=place, lost.around(entry).map(run));
+    runs.splice(position..=position, lost.around(entry).map(run));
 }
 
 /// Returns the placeholder that a run consists of, if it does.

@@ -115,7 +115,7 @@ pub enum Delta {
 pub struct Metadata {
     state: State,
     /// Partitions of which each node has a replica; derived.
-    of_node: SortedMap<NodeId, BTreeSet<PartitionId>>,
+    partitions_by_node: SortedMap<NodeId, BTreeSet<PartitionId>>,
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
     /// Partitions that are being reassigned; derived.
@@ -180,7 +180,7 @@ impl Default for Metadata {
         };
         Metadata {
             state,
-            of_node: SortedMap::new(),
+            partitions_by_node: SortedMap::new(),
             leaderless: BTreeSet::new(),
             moving: BTreeSet::new(),
             lagging: SortedMap::new(),
@@ -345,7 +345,9 @@ impl Metadata {
     ) -> usize {
         let proposed = if let Ok(Outcome::Each(answers)) = answer { answers.len() } else { 0 };
         let of_delta = |delta: &Delta| match delta {
-            Delta::Node(node) | Delta::NodeGone(node) => self.of_node.get(node).map_or(0, BTreeSet::len),
+            Delta::Node(node) | Delta::NodeGone(node) => {
+                self.partitions_by_node.get(node).map_or(0, BTreeSet::len)
+            }
             Delta::Topic(topic) => self.topic(*topic).map_or(0, |topic| topic.partitions.len()),
             Delta::Partition(_) => 1,
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
@@ -375,7 +377,7 @@ impl Metadata {
 
     /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = PartitionId> {
-        self.of_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
+        self.partitions_by_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
     }
 
     /// Iterates over the partitions that lose their last complete copy with `node`, by topic name and number.
@@ -390,19 +392,20 @@ impl Metadata {
             let record = self.partition(id)?;
             let topic = self.topic(id.topic)?;
             let complete = || record.in_sync.iter().chain(&record.eligible).copied();
-            let is_lost = complete().any(|it| it == node) && !complete().any(|it| it != node && stays(it));
+            let is_lost = complete().any(|other| other == node)
+                && !complete().any(|other| other != node && stays(other));
             is_lost.then_some((topic.spec.name.as_str(), id.number))
         })
     }
 
     /// Does the same as [`partitions_of`](Metadata::partitions_of), but begins after `after`.
-    pub(crate) fn partitions_behind(
+    pub(crate) fn partitions_after(
         &self,
         node: NodeId,
         after: Option<PartitionId>,
     ) -> impl Iterator<Item = PartitionId> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let partitions = self.of_node.get(&node).into_iter().flat_map(move |all| all.range(range));
+        let partitions = self.partitions_by_node.get(&node).into_iter().flat_map(move |all| all.range(range));
         partitions.copied().inspect(|_| effort::spend(1))
     }
 
@@ -424,7 +427,7 @@ impl Metadata {
 
     /// Returns the number of replicas on a node.
     pub(crate) fn replica_count(&self, node: NodeId) -> usize {
-        self.of_node.get(&node).map_or(0, BTreeSet::len)
+        self.partitions_by_node.get(&node).map_or(0, BTreeSet::len)
     }
 
     /// Returns the plan in progress.
@@ -455,8 +458,8 @@ impl Metadata {
         if self.state.nodes.is_empty() {
             return Err(Refusal::NoNodes);
         }
-        let lacks = self.nodes().find(|(_, record)| record.features < to);
-        if let Some((node, record)) = lacks {
+        let unsupporting = self.nodes().find(|(_, record)| record.features < to);
+        if let Some((node, record)) = unsupporting {
             return Err(Refusal::NodeLacksFeatures { node, features: record.features, level: to });
         }
         self.state.feature_level = to;
@@ -476,13 +479,13 @@ impl Metadata {
             }
             topic.spec.check().map_err(|refusal| refusal.to_string())?;
             for (number, partition) in (0..).zip(&topic.partitions) {
-                let place = PartitionId { topic: id, number };
+                let partition_id = PartitionId { topic: id, number };
                 let is_active = |node| self.is_active(node);
                 partition
                     .check(topic.spec.min_in_sync, is_active)
-                    .map_err(|rule| format!("partition {place}: {rule}"))?;
+                    .map_err(|rule| format!("partition {partition_id}: {rule}"))?;
                 if let Some(node) = partition.replicas.iter().find(|node| self.node(**node).is_none()) {
-                    return Err(format!("partition {place}: node {node} is not registered"));
+                    return Err(format!("partition {partition_id}: node {node} is not registered"));
                 }
             }
         }
@@ -490,7 +493,7 @@ impl Metadata {
             return Err("the index of names has a name without a topic".to_owned());
         }
         let derived = Metadata::index(self.state.clone());
-        let is_derived = derived.of_node == self.of_node
+        let is_derived = derived.partitions_by_node == self.partitions_by_node
             && derived.leaderless == self.leaderless
             && derived.moving == self.moving;
         if is_derived && derived.lagging == self.lagging && derived.partitions == self.partitions {
@@ -508,7 +511,7 @@ impl Metadata {
             for (number, partition) in (0..).zip(&record.partitions) {
                 let id = PartitionId { topic: *topic, number };
                 for node in &partition.replicas {
-                    metadata.of_node.entry(*node).or_default().insert(id);
+                    metadata.partitions_by_node.entry(*node).or_default().insert(id);
                 }
                 if partition.leader.is_none() {
                     metadata.leaderless.insert(id);

@@ -112,7 +112,7 @@ impl Metadata {
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
         if !keeps_everything {
-            for id in self.all_of(node) {
+            for id in self.collect_partitions_of(node) {
                 let is_eligible =
                     self.partition(id).is_some_and(|partition| partition.eligible.contains(&node));
                 if is_eligible {
@@ -135,8 +135,8 @@ impl Metadata {
     ) -> Result<Outcome, Refusal> {
         let record = self.session(node, epoch)?;
         // A failed disk is reported even if the node is already fenced for another reason.
-        let is_news = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
-        if record.state == NodeState::Fenced && !is_news {
+        let is_new_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
+        if record.state == NodeState::Fenced && !is_new_disk_failure {
             return Ok(Outcome::Same);
         }
         record.check_version(node, seen)?;
@@ -169,7 +169,7 @@ impl Metadata {
         record.state = NodeState::Active;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
-        for id in self.all_of(node) {
+        for id in self.collect_partitions_of(node) {
             if self.leaderless.contains(&id) {
                 self.change(id, Why::Unfenced(node), |_| ());
             }
@@ -243,7 +243,7 @@ impl Metadata {
         if self.session(node, epoch)?.state != NodeState::Fenced {
             return Err(Refusal::NodeIsNotFenced(node));
         }
-        let replicas = self.of_node.get(&node).map_or(0, |partitions| partitions.len());
+        let replicas = self.partitions_by_node.get(&node).map_or(0, |partitions| partitions.len());
         if replicas > 0 {
             let replicas = to_u64(replicas);
             return Err(Refusal::NodeHasReplicas { node, replicas });
@@ -262,13 +262,13 @@ impl Metadata {
         Ok(record)
     }
 
-    fn all_of(&self, node: NodeId) -> Vec<PartitionId> {
+    fn collect_partitions_of(&self, node: NodeId) -> Vec<PartitionId> {
         self.partitions_of(node).collect()
     }
 
     /// Removes a node from all in-sync sets. If it may have lost records, it is also no longer eligible.
     fn remove_from_isrs(&mut self, node: NodeId, why: Why, is_doubted: bool) {
-        for id in self.all_of(node) {
+        for id in self.collect_partitions_of(node) {
             let Some(partition) = self.partition(id) else { continue };
             let is_in_sync = partition.in_sync.contains(&node);
             if is_doubted && (is_in_sync || partition.eligible.contains(&node)) {

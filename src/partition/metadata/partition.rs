@@ -90,7 +90,7 @@ pub enum Why {
 }
 
 /// The input of [`Partition::finish`] from outside of the record.
-pub(super) struct Rules<'a> {
+pub(super) struct TopicRules<'a> {
     pub(super) min_in_sync: u16,
     pub(super) recovery: Recovery,
     pub(super) is_active: &'a dyn Fn(NodeId) -> bool,
@@ -116,14 +116,17 @@ impl Partition {
 
     /// Iterates over the nodes to which the current reassignment adds a replica.
     pub fn adding(&self) -> impl Iterator<Item = NodeId> {
-        let moves = self.reassignment.iter();
-        moves.flat_map(|moves| moves.target.iter().copied().filter(|node| !moves.original.contains(node)))
+        let reassignment = self.reassignment.iter();
+        reassignment.flat_map(|reassignment| {
+            reassignment.target.iter().copied().filter(|node| !reassignment.original.contains(node))
+        })
     }
 
     /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a reassignment is
     /// adding do not count: the partition has never relied on them.
     pub(super) fn lagging(&self) -> impl Iterator<Item = NodeId> {
-        let settled = self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.original);
+        let settled =
+            self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original);
         settled.iter().copied().filter(|node| self.leader.is_some() && !self.in_sync.contains(node))
     }
 
@@ -137,37 +140,37 @@ impl Partition {
     /// Undoes [`count_lagging`](Partition::count_lagging).
     pub(super) fn uncount_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging() {
-            let left = counts.remove(&node).unwrap_or_default().saturating_sub(1);
-            counts.extend((left > 0).then_some((node, left)));
+            let remaining = counts.remove(&node).unwrap_or_default().saturating_sub(1);
+            counts.extend((remaining > 0).then_some((node, remaining)));
         }
     }
 
-    /// Returns the effective minimum ISR size: the topic's minimum `of_topic`, capped at the number of replicas.
+    /// Returns the effective minimum ISR size: the topic's minimum `topic_min_in_sync`, capped at the number of replicas.
     ///
     /// A replica that is being added counts only once it has caught up, so that its copy blocks no writes.
     #[must_use]
-    pub fn min_in_sync(&self, of_topic: u16) -> usize {
+    pub fn min_in_sync(&self, topic_min_in_sync: u16) -> usize {
         let is_incomplete = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
-        usize::from(of_topic).min(self.replicas.len() - self.adding().filter(is_incomplete).count())
+        usize::from(topic_min_in_sync).min(self.replicas.len() - self.adding().filter(is_incomplete).count())
     }
 
     /// Returns whether the ISR is so large that no replica outside of it stays eligible.
     ///
     /// This counts all replicas, as every release does. An ISR below that size meets [`min_in_sync`](Partition::min_in_sync) only
     /// if no replica is eligible, so no eligible replica misses a commit.
-    fn outgrows_eligible(&self, of_topic: u16) -> bool {
-        self.in_sync.len() >= usize::from(of_topic).min(self.replicas.len())
+    fn has_full_isr(&self, topic_min_in_sync: u16) -> bool {
+        self.in_sync.len() >= usize::from(topic_min_in_sync).min(self.replicas.len())
     }
 
     /// Returns the replicas that the partition has after its reassignment, or else its replicas.
     pub(crate) fn target(&self) -> &[NodeId] {
-        self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.target)
+        self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.target)
     }
 
     /// Returns the replicas that the partition had before its reassignment, or else its replicas.
     #[cfg(feature = "driver-core")]
     pub(crate) fn settled(&self) -> &[NodeId] {
-        self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.original)
+        self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original)
     }
 
     /// Returns whether keeping only `replicas` is safe for committed records.
@@ -185,12 +188,12 @@ impl Partition {
     pub(super) fn keeps_enough(
         &self,
         replicas: &[NodeId],
-        of_topic: u16,
+        topic_min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,
     ) -> bool {
         let complete = || self.in_sync.iter().chain(&self.eligible).filter(|node| is_active(**node));
         let kept = complete().filter(|node| replicas.contains(node)).count();
-        kept >= self.min_in_sync(of_topic).min(complete().count())
+        kept >= self.min_in_sync(topic_min_in_sync).min(complete().count())
     }
 
     /// Marks that `node` may have lost records: it is neither in sync nor eligible any longer.
@@ -201,11 +204,11 @@ impl Partition {
     }
 
     /// Completes a change of the record `before`. Returns whether a new leader may lack acknowledged records.
-    pub(super) fn finish(&mut self, before: &Partition, rules: &Rules<'_>, why: Why) -> bool {
+    pub(super) fn finish(&mut self, before: &Partition, rules: &TopicRules<'_>, why: Why) -> bool {
         self.complete_reassignment();
         self.update_eligible(before, rules);
         let may_have_lost = self.elect(rules);
-        self.forget_eligible_if_enough(rules);
+        self.clear_eligible_if_isr_is_full(rules);
         let lost_a_replica = before.replicas.iter().any(|node| !self.replicas.contains(node));
         if self.leader != before.leader {
             self.why = why;
@@ -218,17 +221,18 @@ impl Partition {
     }
 
     fn complete_reassignment(&mut self) {
-        let is_done = |moves: &Reassignment| moves.target.iter().all(|node| self.in_sync.contains(node));
-        if let Some(moves) = self.reassignment.take_if(|moves| is_done(moves)) {
-            self.replicas = moves.target;
+        let is_done =
+            |reassignment: &Reassignment| reassignment.target.iter().all(|node| self.in_sync.contains(node));
+        if let Some(reassignment) = self.reassignment.take_if(|reassignment| is_done(reassignment)) {
+            self.replicas = reassignment.target;
         }
         self.in_sync.retain(|node| self.replicas.contains(node));
     }
 
     /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
     /// acknowledged from then on.
-    fn update_eligible(&mut self, before: &Partition, rules: &Rules<'_>) {
-        if self.forget_eligible_if_enough(rules) {
+    fn update_eligible(&mut self, before: &Partition, rules: &TopicRules<'_>) {
+        if self.clear_eligible_if_isr_is_full(rules) {
             return;
         }
         for node in &before.in_sync {
@@ -243,8 +247,8 @@ impl Partition {
     }
 
     /// Removes all eligible replicas if enough are in sync to continue without them. Returns whether enough are.
-    fn forget_eligible_if_enough(&mut self, rules: &Rules<'_>) -> bool {
-        let is_enough = self.outgrows_eligible(rules.min_in_sync);
+    fn clear_eligible_if_isr_is_full(&mut self, rules: &TopicRules<'_>) -> bool {
+        let is_enough = self.has_full_isr(rules.min_in_sync);
         if is_enough {
             self.eligible.clear();
             self.doubted.clear();
@@ -254,7 +258,7 @@ impl Partition {
 
     /// Elects a leader if the current one cannot lead. Only a topic with [`Recovery::Unclean`] elects a replica that is
     /// not eligible. Returns whether that was necessary.
-    fn elect(&mut self, rules: &Rules<'_>) -> bool {
+    fn elect(&mut self, rules: &TopicRules<'_>) -> bool {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
         let in_sync = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
         if self.leader.as_ref().is_some_and(|leader| in_sync(&leader)) {
@@ -275,8 +279,8 @@ impl Partition {
         // A replica that was eligible before probably has the most records, and one that is still being added the
         // fewest.
         let adding: Vec<NodeId> = self.adding().collect();
-        let last = |node: &&NodeId| (!self.doubted.contains(*node), adding.contains(*node));
-        let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(last).copied() else {
+        let rank = |node: &&NodeId| (!self.doubted.contains(*node), adding.contains(*node));
+        let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(rank).copied() else {
             return false;
         };
         self.lead_alone(node);
@@ -328,20 +332,20 @@ impl Partition {
         if self.in_sync.iter().any(|node| !is_active(*node)) {
             return Err("a replica in sync is on a node that is not active");
         }
-        if self.outgrows_eligible(min_in_sync) && !self.eligible.is_empty() {
+        if self.has_full_isr(min_in_sync) && !self.eligible.is_empty() {
             return Err("a replica is listed as eligible although enough are in sync");
         }
         if self.epoch.value().max(self.leader_epoch.value()) > EPOCH_MAX {
             return Err("its epoch exceeds the maximum");
         }
-        if let Some(moves) = self.reassignment.as_deref() {
-            let both: BTreeSet<&NodeId> = moves.target.iter().chain(&moves.original).collect();
+        if let Some(reassignment) = self.reassignment.as_deref() {
+            let both: BTreeSet<&NodeId> = reassignment.target.iter().chain(&reassignment.original).collect();
             if both != self.replicas.iter().collect() {
                 return Err("its replicas are not those before and after the reassignment");
             }
-            let different = |nodes: &[NodeId]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
-            let is_some = !moves.target.is_empty() && !moves.original.is_empty();
-            if !is_some || !different(&moves.target) || !different(&moves.original) {
+            let distinct = |nodes: &[NodeId]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
+            let has_nodes = !reassignment.target.is_empty() && !reassignment.original.is_empty();
+            if !has_nodes || !distinct(&reassignment.target) || !distinct(&reassignment.original) {
                 return Err("its reassignment names no nodes, or a node twice");
             }
         }
@@ -351,7 +355,7 @@ impl Partition {
 
 /// Inserts a node into a sorted list, unless it is already there.
 pub(super) fn insert(nodes: &mut Vec<NodeId>, node: NodeId) {
-    if let Err(place) = nodes.binary_search(&node) {
-        nodes.insert(place, node);
+    if let Err(position) = nodes.binary_search(&node) {
+        nodes.insert(position, node);
     }
 }

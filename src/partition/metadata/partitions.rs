@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::partition::Rules;
+use super::partition::TopicRules;
 use super::{
     Alteration, Command, Delta, Election, Metadata, Outcome, PARTITIONS_ACCEPTED, Partition, Reassignment,
     Refusal, Why,
@@ -16,13 +16,13 @@ impl Metadata {
     /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.
     pub(super) fn change(&mut self, id: PartitionId, why: Why, change: impl FnOnce(&mut Partition)) {
         effort::spend(10);
-        let Metadata { state, deltas, leaderless, moving, lagging, of_node, .. } = self;
+        let Metadata { state, deltas, leaderless, moving, lagging, partitions_by_node, .. } = self;
         let nodes = &state.nodes;
         let is_active =
             |node: NodeId| nodes.get(&node).is_some_and(|record| record.state == super::NodeState::Active);
         let Some(topic) = state.topics.get_mut(&id.topic) else { return };
         let topic = Arc::make_mut(topic);
-        let rules = Rules {
+        let rules = TopicRules {
             min_in_sync: topic.spec.min_in_sync,
             recovery: topic.spec.recovery,
             is_active: &is_active,
@@ -33,15 +33,15 @@ impl Metadata {
         change(partition);
         let may_have_lost = partition.finish(&before, &rules, why);
         for node in before.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
-            if let Some(partitions) = of_node.get_mut(node) {
+            if let Some(partitions) = partitions_by_node.get_mut(node) {
                 partitions.remove(&id);
                 if partitions.is_empty() {
-                    of_node.remove(node);
+                    partitions_by_node.remove(node);
                 }
             }
         }
         for node in partition.replicas.iter().filter(|node| !before.replicas.contains(node)) {
-            of_node.entry(*node).or_default().insert(id);
+            partitions_by_node.entry(*node).or_default().insert(id);
         }
         before.uncount_lagging(lagging);
         partition.count_lagging(lagging);
@@ -108,11 +108,11 @@ impl Metadata {
             | Command::SetFeatureLevel { .. } => return Ok(()),
         };
         let partition = self.record(id, epoch)?;
-        let Some(moves) = partition.reassignment.as_deref() else { return Ok(()) };
+        let Some(reassignment) = partition.reassignment.as_deref() else { return Ok(()) };
         let target = if let Command::StartReassignment { target, .. } = command { &target[..] } else { &[] };
-        let stay: Vec<NodeId> = target.iter().chain(&moves.original).copied().collect();
+        let remaining: Vec<NodeId> = target.iter().chain(&reassignment.original).copied().collect();
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
-        let is_enough = partition.keeps_enough(&stay, min_in_sync, |node| self.is_active(node));
+        let is_enough = partition.keeps_enough(&remaining, min_in_sync, |node| self.is_active(node));
         if is_enough { Ok(()) } else { Err(Refusal::NoneInSync) }
     }
 
@@ -141,8 +141,9 @@ impl Metadata {
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
         for (node, known) in &alteration.in_sync {
             let session = self.node(*node).map(|record| record.epoch);
-            let may = partition.replicas.contains(node) && self.is_active(*node) && session == Some(*known);
-            if !may || (is_still_recovering && *node != leader) {
+            let is_valid_member =
+                partition.replicas.contains(node) && self.is_active(*node) && session == Some(*known);
+            if !is_valid_member || (is_still_recovering && *node != leader) {
                 return Err(Refusal::NotInSync(*node));
             }
         }
@@ -210,12 +211,12 @@ impl Metadata {
     ) -> Result<Outcome, Refusal> {
         let partition = self.record(id, epoch)?;
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
-        let different: BTreeSet<&NodeId> = target.iter().collect();
-        if different.len() != target.len() || target.len() < usize::from(min_in_sync) {
+        let distinct: BTreeSet<&NodeId> = target.iter().collect();
+        if distinct.len() != target.len() || target.len() < usize::from(min_in_sync) {
             return Err(Refusal::Target(min_in_sync));
         }
         let original = match partition.reassignment.as_deref() {
-            Some(moves) => moves.original.clone(),
+            Some(reassignment) => reassignment.original.clone(),
             None => partition.replicas.clone(),
         };
         for node in target {
@@ -232,8 +233,8 @@ impl Metadata {
         if partition.reassignment.is_none() && partition.replicas == target {
             return Ok(Outcome::Same);
         }
-        let stays = original.iter().filter(|node| !target.contains(node));
-        let replicas: Vec<NodeId> = target.iter().chain(stays).copied().collect();
+        let outgoing = original.iter().filter(|node| !target.contains(node));
+        let replicas: Vec<NodeId> = target.iter().chain(outgoing).copied().collect();
         if !partition.keeps_everything(&replicas) {
             return Err(Refusal::NoneInSync);
         }
@@ -253,11 +254,11 @@ impl Metadata {
         epoch: PartitionEpoch,
     ) -> Result<Outcome, Refusal> {
         let partition = self.record(id, epoch)?;
-        let moves = partition.reassignment.as_deref().ok_or(Refusal::NotReassigning)?;
-        if !partition.keeps_everything(&moves.original) {
+        let reassignment = partition.reassignment.as_deref().ok_or(Refusal::NotReassigning)?;
+        if !partition.keeps_everything(&reassignment.original) {
             return Err(Refusal::NoneInSync);
         }
-        let original = moves.original.clone();
+        let original = reassignment.original.clone();
         self.change(id, Why::Reassigned, |partition| {
             partition.reassignment = None;
             partition.replicas = original;

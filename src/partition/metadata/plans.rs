@@ -37,7 +37,7 @@ impl Metadata {
         changes: &[Change],
         is_last: bool,
     ) -> Result<Outcome, Refusal> {
-        let begun = match part {
+        let existing = match part {
             PlanPart::First { last } => {
                 if let Some(active) = self.plan() {
                     return Err(Refusal::PlanIsActive(active.id));
@@ -59,12 +59,12 @@ impl Metadata {
                 Some(active)
             }
         };
-        let before = begun.as_deref().map_or(&[][..], |active| &active.changes);
+        let before = existing.as_deref().map_or(&[][..], |active| &active.changes);
         if before.len().saturating_add(changes.len()) > PARTITIONS_MAX {
             return Err(Refusal::PlanTooLarge);
         }
         check_changes(before.last(), changes)?;
-        let id = begun.as_deref().map_or(index, |active| active.id);
+        let id = existing.as_deref().map_or(index, |active| active.id);
         let new = || ActivePlan { id, changes: Vec::new(), is_complete: false, is_cancelled: false };
         let active = Arc::make_mut(self.state.plan.get_or_insert_with(|| Arc::new(new())));
         active.changes.extend_from_slice(changes);
@@ -102,8 +102,8 @@ impl Metadata {
 fn check_changes<'a>(mut before: Option<&'a Change>, changes: &'a [Change]) -> Result<(), Refusal> {
     for change in changes {
         let is_ordered = before.is_none_or(|before| before.partition < change.partition);
-        let different: BTreeSet<&NodeId> = change.to.iter().collect();
-        if !is_ordered || change.to.is_empty() || different.len() != change.to.len() {
+        let distinct: BTreeSet<&NodeId> = change.to.iter().collect();
+        if !is_ordered || change.to.is_empty() || distinct.len() != change.to.len() {
             return Err(Refusal::PlanChange(change.partition));
         }
         before = Some(change);

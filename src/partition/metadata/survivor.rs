@@ -124,7 +124,7 @@ impl Metadata {
         };
         let is_needed = !state.topics.is_empty();
         let known = state.nodes.remove(&survivor).or_else(|| is_needed.then_some(unregistered));
-        let begins_anew = |known: NodeRecord| NodeRecord {
+        let reset = |known: NodeRecord| NodeRecord {
             // A restored data directory counts its starts from the beginning. So no process must look older than the
             // known one.
             boot: BootId::default(),
@@ -136,8 +136,7 @@ impl Metadata {
             is_draining: false,
             ..known
         };
-        state.nodes =
-            known.map(|known| (survivor, begins_anew(known))).into_iter().collect::<SortedMap<_, _>>();
+        state.nodes = known.map(|known| (survivor, reset(known))).into_iter().collect::<SortedMap<_, _>>();
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {
                 partition.keep_only(at, survivor);

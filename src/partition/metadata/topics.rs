@@ -95,15 +95,15 @@ impl Metadata {
         self.partitions -= topic.partitions.len();
         for (number, partition) in (0..).zip(&topic.partitions) {
             effort::spend(10);
-            let place = PartitionId { topic: id, number };
-            self.leaderless.remove(&place);
-            self.moving.remove(&place);
+            let partition_id = PartitionId { topic: id, number };
+            self.leaderless.remove(&partition_id);
+            self.moving.remove(&partition_id);
             partition.uncount_lagging(&mut self.lagging);
             for node in &partition.replicas {
-                let partitions = self.of_node.entry(*node).or_default();
-                partitions.remove(&place);
+                let partitions = self.partitions_by_node.entry(*node).or_default();
+                partitions.remove(&partition_id);
                 if partitions.is_empty() {
-                    self.of_node.remove(node);
+                    self.partitions_by_node.remove(node);
                 }
             }
         }
@@ -139,11 +139,11 @@ impl Metadata {
         topic.version = topic.version.wrapping_add(1);
         self.deltas.push(Delta::Topic(id));
         for number in 0..count {
-            let place = PartitionId { topic: id, number };
-            if is_min_new || self.leaderless.contains(&place) {
+            let partition_id = PartitionId { topic: id, number };
+            if is_min_new || self.leaderless.contains(&partition_id) {
                 // Eligible replicas stay eligible while too few are in sync, also by the new minimum: nothing was
                 // committed without them. (KIP-966 removes them, since there the minimum is not in the log.)
-                self.change(place, Why::Configured, |_| {});
+                self.change(partition_id, Why::Configured, |_| {});
             }
         }
         Ok(Outcome::Changed)
@@ -209,8 +209,8 @@ impl Metadata {
             return Err(Refusal::TooManyPartitions(to_u64(total)));
         }
         for (number, assignment) in (0..).zip(assignments) {
-            let different: BTreeSet<&NodeId> = assignment.iter().collect();
-            if different.len() != assignment.len() || assignment.len() != usize::from(replicas) {
+            let distinct: BTreeSet<&NodeId> = assignment.iter().collect();
+            if distinct.len() != assignment.len() || assignment.len() != usize::from(replicas) {
                 return Err(Refusal::Assignment { number, replicas });
             }
             let mut inactive = 0;
@@ -239,7 +239,7 @@ impl Metadata {
         for (number, partition) in (first..).zip(partitions) {
             effort::spend(10);
             for node in &partition.replicas {
-                self.of_node.entry(*node).or_default().insert(PartitionId { topic: id, number });
+                self.partitions_by_node.entry(*node).or_default().insert(PartitionId { topic: id, number });
             }
             partition.count_lagging(&mut self.lagging);
             topic.partitions.push(partition);

@@ -22,7 +22,7 @@ pub(super) struct NodeEntry {
     pub(super) hash: u64,
     pub(super) weight: u32,
     pub(super) rack: usize,
-    pub(super) standing: PlanNodeState,
+    pub(super) state: PlanNodeState,
     pub(super) capacity: u64,
     pub(super) burden: u64,
 }
@@ -31,7 +31,7 @@ pub(super) struct NodeEntry {
 pub(super) struct Rack {
     pub(super) hash: u64,
     /// Nodes that take replicas.
-    pub(super) takers: Vec<u32>,
+    pub(super) recipients: Vec<u32>,
     /// Number of nodes, including those that only keep their replicas.
     pub(super) nodes: u32,
 }
@@ -49,7 +49,7 @@ pub(super) struct Row {
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
     /// Number of replicas that it lacks because there are too few nodes.
-    pub(super) short: u32,
+    pub(super) shortfall: u32,
 }
 
 pub(super) struct Board<'a> {
@@ -67,27 +67,27 @@ pub(super) struct Board<'a> {
     current: Vec<u32>,
     /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
     current_load: Vec<u64>,
-    /// Rack of each seat. This list and `takes` are separate because they are read most often.
+    /// Rack of each seat. This list and `accepts_replicas` are separate because they are read most often.
     rack_of: Vec<usize>,
-    takes: Vec<bool>,
+    accepts_replicas: Vec<bool>,
     placements: &'a [Placement],
 }
 
 impl<'a> Board<'a> {
     pub(super) fn new(nodes: &[PlanNode], placements: &'a [Placement]) -> Result<Board<'a>, PlanError> {
-        let (node_entries, racks) = node_entry(nodes)?;
+        let (node_entries, racks) = index_nodes(nodes)?;
         let mut order: Vec<usize> = (0..placements.len()).collect();
         if !placements.is_sorted_by_key(|placement| placement.partition) {
-            order.sort_by_key(|place| placements[*place].partition);
+            order.sort_by_key(|position| placements[*position].partition);
         }
-        let none = || vec![0; node_entries.len()];
+        let zeros = || vec![0; node_entries.len()];
         let mut board = Board {
-            load: none(),
-            current_load: none(),
+            load: zeros(),
+            current_load: zeros(),
             rack_of: node_entries.iter().map(|node_entry| node_entry.rack).collect(),
-            takes: node_entries
+            accepts_replicas: node_entries
                 .iter()
-                .map(|node_entry| node_entry.standing == PlanNodeState::Takes)
+                .map(|node_entry| node_entry.state == PlanNodeState::Takes)
                 .collect(),
             rows: Vec::with_capacity(placements.len()),
             slots: Vec::new(),
@@ -120,7 +120,7 @@ impl<'a> Board<'a> {
             topic += u32::from(before.is_some_and(|before| before.topic != partition.topic));
             before = Some(*partition);
             let rack_cap = *caps.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
-            let start = number_of(self.current.len())?;
+            let start = to_index(self.current.len())?;
             for replica in replicas {
                 let node = lookup.find(*replica);
                 self.current.push(node.unwrap_or(NO_NODE));
@@ -128,35 +128,45 @@ impl<'a> Board<'a> {
                     self.current_load[to_usize(node)] += 1;
                 }
             }
-            let current = (start, number_of(self.current.len())?);
-            self.rows.push(Row { source, key: *key, topic, first: 0, end: 0, current, rack_cap, short: 0 });
+            let current = (start, to_index(self.current.len())?);
+            self.rows.push(Row {
+                source,
+                key: *key,
+                topic,
+                first: 0,
+                end: 0,
+                current,
+                rack_cap,
+                shortfall: 0,
+            });
         }
         Ok(())
     }
 
     /// Creates the slots of each partition: first the replicas that may stay, in their order, then the empty slots.
     fn lay_out(&mut self) -> Result<(), PlanError> {
-        let takers: usize = self.racks.iter().map(|rack| rack.takers.len()).sum();
+        let recipients: usize = self.racks.iter().map(|rack| rack.recipients.len()).sum();
         for number in 0..self.rows.len() {
             let start = self.slots.len();
-            self.rows[number].first = number_of(start)?;
-            for place in to_usize(self.rows[number].current.0)..to_usize(self.rows[number].current.1) {
-                let node = self.current[place];
+            self.rows[number].first = to_index(start)?;
+            for position in to_usize(self.rows[number].current.0)..to_usize(self.rows[number].current.1) {
+                let node = self.current[position];
                 let stays =
-                    node != NO_NODE && self.node_entries[to_usize(node)].standing != PlanNodeState::Leaves;
+                    node != NO_NODE && self.node_entries[to_usize(node)].state != PlanNodeState::Leaves;
                 if stays && !self.slots[start..].contains(&node) {
                     self.slots.push(node);
                 }
             }
-            self.drop_what_cannot_stay(number);
+            self.drop_surplus(number);
             let kept = self.slots.len() - start;
-            let keepers = self.slots[start..].iter().filter(|node| !self.takes(**node)).count();
+            let unavailable =
+                self.slots[start..].iter().filter(|node| !self.accepts_replicas(**node)).count();
             let factor = self.factor(&self.rows[number]);
-            let possible = factor.min(takers + keepers).max(kept);
+            let possible = factor.min(recipients + unavailable).max(kept);
             self.slots.resize(start + possible, NO_NODE);
             let row = &mut self.rows[number];
-            row.short = u32::try_from(factor - possible).expect("at most the factor");
-            row.end = number_of(self.slots.len())?;
+            row.shortfall = u32::try_from(factor - possible).expect("at most the factor");
+            row.end = to_index(self.slots.len())?;
             self.vacancies += to_u64(possible - kept);
             for slot in start..start + kept {
                 self.load[to_usize(self.slots[slot])] += 1;
@@ -173,27 +183,27 @@ impl<'a> Board<'a> {
     /// factor. The slots of the row must be the last ones.
     ///
     /// It drops replicas from racks with too many first, then from unavailable nodes, then from the fullest node.
-    fn drop_what_cannot_stay(&mut self, number: usize) {
+    fn drop_surplus(&mut self, number: usize) {
         loop {
             let row = &self.rows[number];
             let slots = &self.slots[to_usize(row.first)..];
             let has_surplus = slots.len() > self.factor(row);
             let in_excess = |node: u32| {
                 let rack = self.rack_of(node);
-                self.takes(node) && self.uses(slots, rack) > self.cap_in(row, rack)
+                self.accepts_replicas(node) && self.count_in_rack(slots, rack) > self.cap_in(row, rack)
             };
             let candidates = slots.iter().copied().filter(|node| has_surplus || in_excess(*node));
             let worst = candidates.max_by(|a, b| {
                 let excess = in_excess(*a).cmp(&in_excess(*b));
-                let away = (!self.takes(*a)).cmp(&!self.takes(*b));
-                excess.then(away).then_with(|| self.fuller(row, *a, *b))
+                let unavailability = (!self.accepts_replicas(*a)).cmp(&!self.accepts_replicas(*b));
+                excess.then(unavailability).then_with(|| self.compare_load(row, *a, *b))
             });
             let Some(worst) = worst else { return };
-            let place = slots.iter().position(|node| *node == worst).expect("it was found there");
-            let slot = to_usize(row.first) + place;
+            let position = slots.iter().position(|node| *node == worst).expect("it was found there");
+            let slot = to_usize(row.first) + position;
             self.slots.remove(slot);
             self.current_load[to_usize(worst)] -= 1;
-            if self.takes(worst) {
+            if self.accepts_replicas(worst) {
                 self.dropped.push((number, worst));
             }
         }
@@ -201,7 +211,7 @@ impl<'a> Board<'a> {
 
     /// Compares two nodes by their current replicas relative to their weight. Of equal nodes, the one with the lower
     /// score for the row is greater.
-    fn fuller(&self, row: &Row, a: u32, b: u32) -> Ordering {
+    fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         let fullness = |node: u32, other: u32| {
             u128::from(self.current_load[to_usize(node)])
                 * u128::from(self.node_entries[to_usize(other)].weight)
@@ -210,8 +220,8 @@ impl<'a> Board<'a> {
         fullness(a, b).cmp(&fullness(b, a)).then_with(|| score(b).cmp(&score(a))).then_with(|| a.cmp(&b))
     }
 
-    pub(super) fn takes(&self, node: u32) -> bool {
-        self.takes[to_usize(node)]
+    pub(super) fn accepts_replicas(&self, node: u32) -> bool {
+        self.accepts_replicas[to_usize(node)]
     }
 
     pub(super) fn rack_of(&self, node: u32) -> usize {
@@ -237,19 +247,19 @@ impl<'a> Board<'a> {
     }
 
     /// Returns how many of these slots are in a rack.
-    pub(super) fn uses(&self, slots: &[u32], rack: usize) -> u32 {
+    pub(super) fn count_in_rack(&self, slots: &[u32], rack: usize) -> u32 {
         let inside = |node: &&u32| **node != NO_NODE && self.rack_of(**node) == rack;
         u32::try_from(slots.iter().filter(inside).count()).expect("at most the factor")
     }
 
     /// Returns whether a replica of a row may move to `rack` when the one on `leaving` is removed.
-    pub(super) fn has_room(&self, row: &Row, rack: usize, leaving: u32) -> bool {
+    pub(super) fn has_capacity(&self, row: &Row, rack: usize, leaving: u32) -> bool {
         effort::spend(1);
         if rack == self.pool() {
             return true;
         }
         let frees = leaving != NO_NODE && self.rack_of(leaving) == rack;
-        self.uses(self.slots_of(row), rack) < row.rack_cap + u32::from(frees)
+        self.count_in_rack(self.slots_of(row), rack) < row.rack_cap + u32::from(frees)
     }
 
     /// Puts another node into a slot.
@@ -266,8 +276,8 @@ impl<'a> Board<'a> {
     /// Replaces `from` by `to` in a row.
     pub(super) fn replace(&mut self, row: usize, from: u32, to: u32) {
         let first = to_usize(self.rows[row].first);
-        let place = self.slots_of(&self.rows[row]).iter().position(|node| *node == from);
-        self.put(first + place.expect("the node is in the row"), to);
+        let position = self.slots_of(&self.rows[row]).iter().position(|node| *node == from);
+        self.put(first + position.expect("the node is in the row"), to);
     }
 
     /// Returns how many dropped replicas are back on their node, because there was no better place.
@@ -286,19 +296,19 @@ impl<'a> Board<'a> {
         for (number, node) in core::mem::take(&mut self.dropped) {
             let row = &self.rows[number];
             let current = &self.current[to_usize(row.current.0)..to_usize(row.current.1)];
-            let place = |node: &u32| {
-                let place = current.iter().position(|other| other == node && *node != NO_NODE);
-                place.unwrap_or(usize::MAX)
+            let position = |node: &u32| {
+                let position = current.iter().position(|other| other == node && *node != NO_NODE);
+                position.unwrap_or(usize::MAX)
             };
             let slots = &mut self.slots[to_usize(row.first)..to_usize(row.end)];
             if slots.contains(&node) {
-                slots.sort_by_key(place);
+                slots.sort_by_key(position);
             }
         }
     }
 
     /// Returns whether a node has a replica of a row now, before the plan.
-    pub(super) fn held(&self, row: &Row, node: u32) -> bool {
+    pub(super) fn had_replica(&self, row: &Row, node: u32) -> bool {
         self.current_of(row).contains(&node)
     }
 
@@ -308,7 +318,7 @@ impl<'a> Board<'a> {
             if self.slots_of(row) == self.current_of(row) {
                 return 0;
             }
-            let new = |node: &&u32| **node != NO_NODE && !self.held(row, **node);
+            let new = |node: &&u32| **node != NO_NODE && !self.had_replica(row, **node);
             self.slots_of(row).iter().filter(new).count()
         };
         self.rows.iter().map(|row| to_u64(copies(row))).sum()
@@ -321,40 +331,40 @@ impl<'a> Board<'a> {
     /// Returns the partitions that differ from their current state.
     pub(super) fn changes(&self) -> Vec<Change> {
         let change = |row: &Row| {
-            let there = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
+            let assigned = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
             let current = self.current_of(row);
             // The order of the replicas after the first one has no meaning.
-            let is_same = current.first().copied() == there().next()
-                && current.len() == there().count()
-                && there().all(|node| current.contains(&node));
+            let is_same = current.first().copied() == assigned().next()
+                && current.len() == assigned().count()
+                && assigned().all(|node| current.contains(&node));
             (!is_same).then(|| Change {
                 partition: self.placements[row.source].partition,
                 from: self.placements[row.source].replicas.clone(),
-                to: there().map(|node| self.node_entries[to_usize(node)].id).collect(),
+                to: assigned().map(|node| self.node_entries[to_usize(node)].id).collect(),
             })
         };
         self.rows.iter().filter_map(change).collect()
     }
 }
 
-fn number_of(length: usize) -> Result<u32, PlanError> {
+fn to_index(length: usize) -> Result<u32, PlanError> {
     u32::try_from(length).map_err(|_| PlanError::TooMany)
 }
 
 /// Returns how many replicas of a partition may be in one rack: one, if there are as many racks as replicas.
 fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
     let (pool, racks) = racks.split_last().expect("the pool is always there");
-    let holds = |cap: u32| racks.iter().map(|rack| u64::from(rack.nodes.min(cap))).sum::<u64>();
-    let most = u32::from(factor);
-    (1..most).find(|cap| holds(*cap) + u64::from(pool.nodes) >= u64::from(factor)).unwrap_or(most)
+    let capacity_with = |cap: u32| racks.iter().map(|rack| u64::from(rack.nodes.min(cap))).sum::<u64>();
+    let max = u32::from(factor);
+    (1..max).find(|cap| capacity_with(*cap) + u64::from(pool.nodes) >= u64::from(factor)).unwrap_or(max)
 }
 
-fn node_entry(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
+fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
     let mut sorted: Vec<&PlanNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.id);
     let names: SortedMap<&str, ()> =
         nodes.iter().filter_map(|node| Some((node.rack.as_deref()?, ()))).collect();
-    let empty = |name: &str| Rack { hash: hash::node(name), takers: Vec::new(), nodes: 0 };
+    let empty = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), nodes: 0 };
     let mut racks: Vec<Rack> = names.keys().map(|name| empty(name)).chain([empty("")]).collect();
     let number: SortedMap<&str, usize> =
         names.keys().enumerate().map(|(number, name)| (*name, number)).collect();
@@ -369,14 +379,14 @@ fn node_entry(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanErr
         let rack = node.rack.as_deref().map_or(racks.len() - 1, |name| number[name]);
         racks[rack].nodes += u32::from(node.standing != PlanNodeState::Leaves);
         if node.standing == PlanNodeState::Takes {
-            racks[rack].takers.push(u32::try_from(node_entries.len()).map_err(|_| PlanError::TooMany)?);
+            racks[rack].recipients.push(u32::try_from(node_entries.len()).map_err(|_| PlanError::TooMany)?);
         }
         node_entries.push(NodeEntry {
             id: node.id,
             hash: hash::node(&node.id.to_string()),
             weight: node.weight,
             rack,
-            standing: node.standing,
+            state: node.standing,
             capacity: node.capacity.map_or(u64::MAX, u64::from),
             burden: node.burden,
         });
@@ -393,13 +403,13 @@ struct Lookup {
 
 impl Lookup {
     /// Maximum ratio of the greatest ID to the number of nodes for which the direct table is used.
-    const SPARSE: u64 = 8;
+    const SPARSENESS_MAX: u64 = 8;
 
     fn new(node_entries: &[NodeEntry]) -> Lookup {
         let ids: Vec<NodeId> = node_entries.iter().map(|node_entry| node_entry.id).collect();
         let greatest = ids.last().map_or(0, |id| id.value());
         let mut direct = Vec::new();
-        if greatest / Lookup::SPARSE <= to_u64(ids.len()) {
+        if greatest / Lookup::SPARSENESS_MAX <= to_u64(ids.len()) {
             direct.resize(to_usize(greatest) + 1, NO_NODE);
             for (id, number) in ids.iter().zip(0..) {
                 direct[to_usize(id.value())] = number;
@@ -410,10 +420,10 @@ impl Lookup {
 
     fn find(&self, node: NodeId) -> Option<u32> {
         if self.direct.is_empty() {
-            let place = self.ids.binary_search(&node).ok()?;
-            return u32::try_from(place).ok();
+            let position = self.ids.binary_search(&node).ok()?;
+            return u32::try_from(position).ok();
         }
-        let place = usize::try_from(node.value()).ok()?;
-        self.direct.get(place).copied().filter(|number| *number != NO_NODE)
+        let position = usize::try_from(node.value()).ok()?;
+        self.direct.get(position).copied().filter(|number| *number != NO_NODE)
     }
 }

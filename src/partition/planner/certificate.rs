@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::board::{Board, NO_NODE};
 use super::leaders;
-use super::quota::Levels;
+use super::quota::Quotas;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 
@@ -89,8 +89,8 @@ impl InitialBalance {
     /// Rates a board that has not been changed yet. Replicas that cannot stay do not count.
     pub(super) fn of(board: &Board<'_>) -> InitialBalance {
         InitialBalance {
-            replicas: fullest(board, &board.load),
-            leaders: fullest(board, &leaders::counts(board)),
+            replicas: highest_load(board, &board.load),
+            leaders: highest_load(board, &leaders::counts(board)),
         }
     }
 }
@@ -99,24 +99,24 @@ impl InitialBalance {
 ///
 /// The latter do not count if replicas were dropped where there was a choice. With another choice, their nodes might
 /// not be above their quotas.
-pub(super) fn due(board: &Board<'_>, levels: &Levels) -> u64 {
-    let over = levels.amount.iter().zip(&levels.quota).map(|(has, quota)| has.saturating_sub(*quota));
+pub(super) fn required_moves(board: &Board<'_>, quotas: &Quotas) -> u64 {
+    let excess = quotas.amount.iter().zip(&quotas.quota).map(|(amount, quota)| amount.saturating_sub(*quota));
     let empty = board.slots.iter().filter(|node| **node == NO_NODE).count();
-    let over: u64 = if board.dropped.is_empty() { over.sum() } else { 0 };
-    to_u64(empty) + over
+    let excess: u64 = if board.dropped.is_empty() { excess.sum() } else { 0 };
+    to_u64(empty) + excess
 }
 
 /// Returns a lower bound on the moves of any plan that achieves as much. Each due move that is done has cost one,
 /// unless it put a replica back on its node.
-pub(super) fn lower_bound(board: &Board<'_>, levels: &Levels, due_before: u64) -> u64 {
+pub(super) fn lower_bound(board: &Board<'_>, quotas: &Quotas, required_before: u64) -> u64 {
     let restored = to_u64(board.restored());
-    due_before.saturating_sub(due(board, levels) + restored)
+    required_before.saturating_sub(required_moves(board, quotas) + restored)
 }
 
 impl Certificate {
     pub(super) fn of(
         board: &Board<'_>,
-        levels: &Levels,
+        quotas: &Quotas,
         before: &InitialBalance,
         moves_bound: u64,
         is_minimal: bool,
@@ -126,33 +126,34 @@ impl Certificate {
             moves_bound,
             proof: if is_minimal { Proof::Minimal } else { Proof::Bounded },
             replicas_before: before.replicas,
-            replicas_after: fullest(board, &board.load),
+            replicas_after: highest_load(board, &board.load),
             leaders_before: before.leaders,
-            leaders_after: fullest(board, &leaders::counts(board)),
-            unsatisfied: unsatisfied(board, levels),
+            leaders_after: highest_load(board, &leaders::counts(board)),
+            unsatisfied: unsatisfied(board, quotas),
         }
     }
 }
 
 /// Returns the largest amount, in millionths of the node's share, among the nodes that take replicas.
-fn fullest(board: &Board<'_>, amounts: &[u64]) -> u64 {
-    let takers = || board.racks.iter().flat_map(|rack| rack.takers.iter().map(|node| to_usize(*node)));
-    let total: u128 = takers().map(|node| u128::from(amounts[node])).sum();
-    let weights: u128 = takers().map(|node| u128::from(board.node_entries[node].weight)).sum();
+fn highest_load(board: &Board<'_>, amounts: &[u64]) -> u64 {
+    let recipients =
+        || board.racks.iter().flat_map(|rack| rack.recipients.iter().map(|node| to_usize(*node)));
+    let total: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
+    let weights: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
     let part = |node: usize| {
         let share = total * u128::from(board.node_entries[node].weight);
         u128::from(amounts[node]) * weights * 1_000_000 / share.max(1)
     };
-    saturating_u64(takers().map(part).max().unwrap_or(0))
+    saturating_u64(recipients().map(part).max().unwrap_or(0))
 }
 
-fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
+fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
     let mut found = Vec::new();
     for row in &board.rows {
         let partition = board.partition(row);
         let slots = board.slots_of(row);
         let empty = slots.iter().filter(|node| **node == NO_NODE).count();
-        let missing = row.short + u32::try_from(empty).expect("at most the factor");
+        let missing = row.shortfall + u32::try_from(empty).expect("at most the factor");
         if missing > 0 {
             found.push(Unsatisfied::Replicas { partition, missing });
         }
@@ -160,12 +161,12 @@ fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
         if u64::from(row.rack_cap) >= u64::from(row.end - row.first) {
             continue;
         }
-        for (place, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {
+        for (position, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {
             let rack = board.rack_of(*node);
-            let replicas = board.uses(slots, rack);
+            let replicas = board.count_in_rack(slots, rack);
             let allowed = board.cap_in(row, rack);
             // Report each rack once, at its first node.
-            if replicas > allowed && board.uses(&slots[..place], rack) == 0 {
+            if replicas > allowed && board.count_in_rack(&slots[..position], rack) == 0 {
                 let node = board.node_entries[to_usize(*node)].id;
                 found.push(Unsatisfied::Rack { partition, node, replicas, allowed });
             }
@@ -173,7 +174,7 @@ fn unsatisfied(board: &Board<'_>, levels: &Levels) -> Vec<Unsatisfied> {
     }
     for (node, node_entry) in board.node_entries.iter().enumerate() {
         let replicas = board.load[node];
-        let share = levels.ceil[node];
+        let share = quotas.ceil[node];
         if replicas > share {
             found.push(Unsatisfied::Balance { node: node_entry.id, replicas, share });
         }

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use super::board::{Board, NO_NODE};
 use super::fill::Unplaced;
-use super::quota::Levels;
+use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
 /// The step by which the search reached a node.
@@ -55,7 +55,7 @@ impl AugmentingPath {
 
 /// State of a search: the nodes that were reached so far.
 pub(super) struct Reached<'a> {
-    levels: &'a Levels,
+    quotas: &'a Quotas,
     steps: Vec<Option<Step>>,
     queue: VecDeque<u32>,
     start: u32,
@@ -75,7 +75,7 @@ impl Reached<'_> {
 
     fn reach(&mut self, node: u32, step: Step) {
         self.steps[to_usize(node)] = Some(step);
-        if self.end.is_none() && self.levels.missing(node) > 0 {
+        if self.end.is_none() && self.quotas.missing(node) > 0 {
             self.end = Some(node);
         }
     }
@@ -85,8 +85,8 @@ impl Reached<'_> {
     /// If the share of `up` is rounded up, `up` can keep what it gets. Another node's share is then rounded down, and
     /// that node has one too many if it was at its quota.
     fn by_rounding(&mut self, up: u32) {
-        for (other, at) in (0..).zip(0..self.levels.quota.len()) {
-            if self.levels.quota[at] > self.levels.floor[at] && self.is_new(other) {
+        for (other, at) in (0..).zip(0..self.quotas.quota.len()) {
+            if self.quotas.quota[at] > self.quotas.floor[at] && self.is_new(other) {
                 self.reach(other, Step::Round { up });
                 self.queue.push_front(other);
             }
@@ -107,13 +107,13 @@ impl Reached<'_> {
 /// The path begins at `start`, a node with too much. If `start` is `NO_NODE`, it begins at the nodes that `begin`
 /// reaches. `expand` reports the nodes to which something on a node could move.
 pub(super) fn search(
-    levels: &Levels,
+    quotas: &Quotas,
     start: u32,
     begin: impl FnOnce(&mut Reached<'_>),
     mut expand: impl FnMut(u32, &mut Reached<'_>),
 ) -> Option<AugmentingPath> {
-    let steps = vec![None; levels.amount.len()];
-    let mut reached = Reached { levels, steps, queue: VecDeque::new(), start, end: None };
+    let steps = vec![None; quotas.amount.len()];
+    let mut reached = Reached { quotas, steps, queue: VecDeque::new(), start, end: None };
     let mut is_rounding_open = true;
     if start != NO_NODE {
         reached.queue.push_back(start);
@@ -121,7 +121,7 @@ pub(super) fn search(
     begin(&mut reached);
     while reached.end.is_none() {
         let node = reached.queue.pop_front()?;
-        if is_rounding_open && levels.quota[to_usize(node)] < levels.ceil[to_usize(node)] {
+        if is_rounding_open && quotas.quota[to_usize(node)] < quotas.ceil[to_usize(node)] {
             is_rounding_open = false;
             reached.by_rounding(node);
         }
@@ -131,18 +131,18 @@ pub(super) fn search(
 }
 
 /// Updates the quotas and amounts along a path. The caller moves the replicas or leaderships.
-pub(super) fn follow(levels: &mut Levels, path: &AugmentingPath) {
+pub(super) fn follow(quotas: &mut Quotas, path: &AugmentingPath) {
     for (node, step) in path.backwards() {
         if let Step::Round { up } = step {
-            levels.quota[to_usize(node)] -= 1;
-            levels.quota[to_usize(up)] += 1;
+            quotas.quota[to_usize(node)] -= 1;
+            quotas.quota[to_usize(up)] += 1;
         }
     }
     for (node, step) in path.backwards() {
         if let Step::Move { from, .. } = step {
-            levels.amount[to_usize(node)] += 1;
+            quotas.amount[to_usize(node)] += 1;
             if from != NO_NODE {
-                levels.amount[to_usize(from)] -= 1;
+                quotas.amount[to_usize(from)] -= 1;
             }
         }
     }
@@ -150,30 +150,30 @@ pub(super) fn follow(levels: &mut Levels, path: &AugmentingPath) {
 
 /// Places by chains the replicas that no single move could place, as far as possible. The remaining missing replicas go
 /// to any node that may take them at all.
-pub(super) fn finish(board: &mut Board<'_>, levels: &mut Levels, left: Unplaced) {
-    if left.vacancies.is_empty() && left.over.is_empty() {
+pub(super) fn finish(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unplaced) {
+    if unplaced.vacancies.is_empty() && unplaced.overloaded.is_empty() {
         return;
     }
     let mut rows_of = Rows::of(board);
-    let mut hopeless = Vec::new();
-    for (row, slot) in left.vacancies {
-        match find(board, levels, &rows_of, NO_NODE, Some(row)) {
-            Some(path) => apply(board, levels, &mut rows_of, &path),
-            None => hopeless.push((row, slot)),
+    let mut unfilled = Vec::new();
+    for (row, slot) in unplaced.vacancies {
+        match find(board, quotas, &rows_of, NO_NODE, Some(row)) {
+            Some(path) => apply(board, quotas, &mut rows_of, &path),
+            None => unfilled.push((row, slot)),
         }
     }
-    for node in left.over {
-        while levels.is_over(node) {
-            let Some(path) = find(board, levels, &rows_of, node, None) else { break };
-            apply(board, levels, &mut rows_of, &path);
+    for node in unplaced.overloaded {
+        while quotas.is_overloaded(node) {
+            let Some(path) = find(board, quotas, &rows_of, node, None) else { break };
+            apply(board, quotas, &mut rows_of, &path);
         }
     }
     // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
-    hopeless.sort_by_key(|(row, _)| !board.has_dropped(*row));
-    for (row, slot) in hopeless {
-        if let Some(node) = anywhere(board, levels, row) {
+    unfilled.sort_by_key(|(row, _)| !board.has_dropped(*row));
+    for (row, slot) in unfilled {
+        if let Some(node) = fallback_node(board, quotas, row) {
             board.put(slot, node);
-            levels.amount[to_usize(node)] += 1;
+            quotas.amount[to_usize(node)] += 1;
         }
     }
 }
@@ -195,19 +195,19 @@ impl Rows {
 
 fn find(
     board: &Board<'_>,
-    levels: &Levels,
+    quotas: &Quotas,
     rows: &Rows,
     start: u32,
     vacant: Option<usize>,
 ) -> Option<AugmentingPath> {
     // Nodes that were not reached yet, by rack, so that none is examined repeatedly.
-    let open: Vec<Vec<u32>> = board.racks.iter().map(|rack| rack.takers.clone()).collect();
-    let open = RefCell::new(open);
+    let unreached: Vec<Vec<u32>> = board.racks.iter().map(|rack| rack.recipients.clone()).collect();
+    let unreached = RefCell::new(unreached);
     let offer = |row: usize, from: u32, reached: &mut Reached<'_>| {
         let slots = board.slots_of(&board.rows[row]);
-        for (rack, open) in open.borrow_mut().iter_mut().enumerate() {
-            if !open.is_empty() && board.has_room(&board.rows[row], rack, from) {
-                open.retain(|node| {
+        for (rack, unreached) in unreached.borrow_mut().iter_mut().enumerate() {
+            if !unreached.is_empty() && board.has_capacity(&board.rows[row], rack, from) {
+                unreached.retain(|node| {
                     let stays = slots.contains(node);
                     if !stays {
                         reached.by_move(*node, row, from);
@@ -230,10 +230,10 @@ fn find(
             offer(*row, node, reached);
         }
     };
-    search(levels, start, begin, expand)
+    search(quotas, start, begin, expand)
 }
 
-fn apply(board: &mut Board<'_>, levels: &mut Levels, rows: &mut Rows, path: &AugmentingPath) {
+fn apply(board: &mut Board<'_>, quotas: &mut Quotas, rows: &mut Rows, path: &AugmentingPath) {
     for (node, step) in path.backwards() {
         let Step::Move { row, from } = step else { continue };
         board.replace(row, from, node);
@@ -242,28 +242,28 @@ fn apply(board: &mut Board<'_>, levels: &mut Levels, rows: &mut Rows, path: &Aug
             rows.0[to_usize(from)].retain(|other| *other != row);
         }
     }
-    follow(levels, path);
+    follow(quotas, path);
 }
 
 /// Chooses a node for a replica that does not fit anywhere.
 ///
 /// It prefers a rack that has room for the replica, then a node that has the replica already, then the node whose quota
 /// is exceeded least.
-fn anywhere(board: &Board<'_>, levels: &Levels, row: usize) -> Option<u32> {
+fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> {
     let row = &board.rows[row];
     let slots = board.slots_of(row);
-    let takers = board.racks.iter().flat_map(|rack| rack.takers.iter().copied());
+    let recipients = board.racks.iter().flat_map(|rack| rack.recipients.iter().copied());
     let is_free = |node: &u32| {
         !slots.contains(node) && board.load[to_usize(*node)] < board.node_entries[to_usize(*node)].capacity
     };
-    takers.filter(is_free).min_by_key(|node| {
+    recipients.filter(is_free).min_by_key(|node| {
         let node_entry = &board.node_entries[to_usize(*node)];
-        let excess = (levels.amount[to_usize(*node)] + 1).saturating_sub(levels.quota[to_usize(*node)]);
+        let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
         let excess = (u128::from(excess) << 32) / u128::from(node_entry.weight);
-        let breaks_rule = !board.has_room(row, node_entry.rack, NO_NODE);
+        let breaks_rule = !board.has_capacity(row, node_entry.rack, NO_NODE);
         (
             breaks_rule,
-            !board.held(row, *node),
+            !board.had_replica(row, *node),
             excess,
             u64::MAX - super::super::hash::score(row.key, node_entry.hash),
             *node,

@@ -9,14 +9,14 @@
 //! suits plans with a few thousand arcs. For larger plans, the certificate shows how far they are from the lower bound.
 
 use super::board::{Board, NO_NODE};
-use super::quota::Levels;
+use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
 /// Maximum number of times that arcs are examined, for all cycles together: a few seconds at worst.
 ///
 /// Each cycle improves the plan, so the search ends anyway. The limit is for plans that are large, or far from their
 /// bound.
-const LOOKS_MAX: usize = 1_000_000_000;
+const RELAXATIONS_MAX: usize = 1_000_000_000;
 
 /// One arc of the residual graph.
 #[derive(Clone, Copy)]
@@ -29,19 +29,19 @@ struct Arc {
 }
 
 /// Improves the plan as long as possible. Returns whether it is proven that no plan is better.
-pub(super) fn improve(board: &mut Board<'_>, levels: &mut Levels) -> bool {
+pub(super) fn improve(board: &mut Board<'_>, quotas: &mut Quotas) -> bool {
     let vertices = board.node_entries.len() + 1 + board.rows.len() * (1 + board.racks.len());
-    let mut looks = 0_usize;
+    let mut relaxations = 0_usize;
     loop {
         // Upper limit on the number of arcs: one between each node and each row, and two for each vertex.
-        let most = 2 * vertices + board.rows.len().saturating_mul(board.node_entries.len());
-        looks = looks.saturating_add(vertices.saturating_mul(most));
-        if looks > LOOKS_MAX {
+        let max = 2 * vertices + board.rows.len().saturating_mul(board.node_entries.len());
+        relaxations = relaxations.saturating_add(vertices.saturating_mul(max));
+        if relaxations > RELAXATIONS_MAX {
             return false;
         }
-        let arcs = arcs(board, levels);
-        let Some(circle) = negative_circle(vertices, &arcs) else { return true };
-        take(board, levels, &circle);
+        let arcs = arcs(board, quotas);
+        let Some(cycle) = negative_cycle(vertices, &arcs) else { return true };
+        apply_cycle(board, quotas, &cycle);
     }
 }
 
@@ -53,7 +53,7 @@ struct Vertices {
 }
 
 impl Vertices {
-    fn end(&self) -> usize {
+    fn sink(&self) -> usize {
         self.nodes
     }
 
@@ -66,7 +66,7 @@ impl Vertices {
     }
 }
 
-fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
+fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
     let vertices =
         Vertices { nodes: board.node_entries.len(), rows: board.rows.len(), racks: board.racks.len() };
     // One unit of each kind of cost outweighs all units of the next kind.
@@ -79,45 +79,45 @@ fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
         .node_entries
         .iter()
         .enumerate()
-        .filter(|(_, node_entry)| node_entry.standing == super::PlanNodeState::Takes)
+        .filter(|(_, node_entry)| node_entry.state == super::PlanNodeState::Takes)
     {
         let cost = |amount: u64| match amount {
-            _ if amount < levels.floor[node] => -unbalanced,
+            _ if amount < quotas.floor[node] => -unbalanced,
             _ if amount >= node_entry.capacity => broken,
-            _ if amount < levels.ceil[node] => 0,
+            _ if amount < quotas.ceil[node] => 0,
             _ => unbalanced,
         };
-        let amount = levels.amount[node];
+        let amount = quotas.amount[node];
         // A rule may be broken if necessary, but the capacity of a node is never exceeded.
         if amount < node_entry.capacity {
-            arcs.push(Arc { from: node, to: vertices.end(), cost: cost(amount), effect: None });
+            arcs.push(Arc { from: node, to: vertices.sink(), cost: cost(amount), effect: None });
         }
         if amount > 0 {
-            arcs.push(Arc { from: vertices.end(), to: node, cost: -cost(amount - 1), effect: None });
+            arcs.push(Arc { from: vertices.sink(), to: node, cost: -cost(amount - 1), effect: None });
         }
     }
     for (number, row) in board.rows.iter().enumerate() {
         let slots = board.slots_of(row);
         let at = vertices.row(number);
-        let end = vertices.end();
-        arcs.push(Arc { from: at, to: end, cost: missing, effect: None });
+        let sink = vertices.sink();
+        arcs.push(Arc { from: at, to: sink, cost: missing, effect: None });
         if slots.contains(&NO_NODE) {
-            arcs.push(Arc { from: end, to: at, cost: -missing, effect: None });
+            arcs.push(Arc { from: sink, to: at, cost: -missing, effect: None });
         }
-        for (rack, takers) in board.racks.iter().enumerate() {
-            let used = board.uses(slots, rack);
-            let moving = slots.iter().any(|node| takers.takers.contains(node));
+        for (rack, recipients) in board.racks.iter().enumerate() {
+            let used = board.count_in_rack(slots, rack);
+            let moving = slots.iter().any(|node| recipients.recipients.contains(node));
             let cost = |used: u32| if used < board.cap_in(row, rack) { 0 } else { broken };
             let at = vertices.rack(number, rack);
             arcs.push(Arc { from: vertices.row(number), to: at, cost: cost(used), effect: None });
             if moving {
                 arcs.push(Arc { from: at, to: vertices.row(number), cost: -cost(used - 1), effect: None });
             }
-            for node in &takers.takers {
-                let cost = i64::from(!board.held(row, *node));
-                let there = slots.contains(node);
-                let effect = Some((number, *node, !there));
-                arcs.push(if there {
+            for node in &recipients.recipients {
+                let cost = i64::from(!board.had_replica(row, *node));
+                let has_replica = slots.contains(node);
+                let effect = Some((number, *node, !has_replica));
+                arcs.push(if has_replica {
                     Arc { from: to_usize(*node), to: at, cost: -cost, effect }
                 } else {
                     Arc { from: at, to: to_usize(*node), cost, effect }
@@ -129,7 +129,7 @@ fn arcs(board: &Board<'_>, levels: &Levels) -> Vec<Arc> {
 }
 
 /// Finds a cycle of arcs with a negative total cost.
-fn negative_circle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
+fn negative_cycle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
     let mut distance = vec![0_i64; vertices];
     let mut last: Vec<Option<usize>> = vec![None; vertices];
     let mut changed = None;
@@ -146,31 +146,31 @@ fn negative_circle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
         changed?;
     }
     // Going back as many steps as there are vertices, from a vertex that still changes, always ends on the cycle.
-    let back = |vertex: usize| arcs[last[vertex].expect("it was reached")];
+    let predecessor_arc = |vertex: usize| arcs[last[vertex].expect("it was reached")];
     let mut at = changed?;
     for _ in 0..vertices {
-        at = back(at).from;
+        at = predecessor_arc(at).from;
     }
-    let mut circle = Vec::new();
+    let mut cycle = Vec::new();
     let start = at;
     loop {
-        circle.push(back(at));
-        at = back(at).from;
+        cycle.push(predecessor_arc(at));
+        at = predecessor_arc(at).from;
         if at == start {
-            return Some(circle);
+            return Some(cycle);
         }
     }
 }
 
 /// Changes the plan along a cycle. In each row, the nodes that lose a replica are replaced by those that get one.
-fn take(board: &mut Board<'_>, levels: &mut Levels, circle: &[Arc]) {
-    let effects = || circle.iter().filter_map(|arc| arc.effect);
+fn apply_cycle(board: &mut Board<'_>, quotas: &mut Quotas, cycle: &[Arc]) {
+    let effects = || cycle.iter().filter_map(|arc| arc.effect);
     for (row, leaving, _) in effects().filter(|(_, _, gets)| !gets) {
         board.replace(row, leaving, NO_NODE);
-        levels.amount[to_usize(leaving)] -= 1;
+        quotas.amount[to_usize(leaving)] -= 1;
     }
     for (row, node, _) in effects().filter(|(_, _, gets)| *gets) {
         board.replace(row, NO_NODE, node);
-        levels.amount[to_usize(node)] += 1;
+        quotas.amount[to_usize(node)] += 1;
     }
 }

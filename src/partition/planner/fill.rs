@@ -13,7 +13,7 @@ use std::collections::BinaryHeap;
 
 use super::super::hash;
 use super::board::{Board, NO_NODE};
-use super::quota::Levels;
+use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
 
@@ -23,59 +23,61 @@ pub(super) struct Unplaced {
     /// Empty slots, each with its row: `(row, slot)`.
     pub(super) vacancies: Vec<(usize, usize)>,
     /// Nodes that are still above their quota.
-    pub(super) over: Vec<u32>,
+    pub(super) overloaded: Vec<u32>,
 }
 
 /// Makes all possible direct moves.
-pub(super) fn fill(board: &mut Board<'_>, levels: &mut Levels) -> Unplaced {
-    let mut left = Unplaced::default();
-    let mut takers = NodesBelowQuota::new(board, levels);
-    fill_vacancies(board, levels, &mut takers, &mut left);
-    let over: Vec<u32> = levels.all_over().collect();
-    if over.is_empty() {
-        return left;
+pub(super) fn fill(board: &mut Board<'_>, quotas: &mut Quotas) -> Unplaced {
+    let mut unplaced = Unplaced::default();
+    let mut recipients = NodesBelowQuota::new(board, quotas);
+    fill_vacancies(board, quotas, &mut recipients, &mut unplaced);
+    let overloaded: Vec<u32> = quotas.overloaded_nodes().collect();
+    if overloaded.is_empty() {
+        return unplaced;
     }
-    let mut spread = Spread::of(board, &takers);
-    for (node, mut slots) in over.iter().zip(slots_of(board, &over)) {
-        while levels.is_over(*node) {
+    let mut spread = Spread::of(board, &recipients);
+    for (node, mut slots) in overloaded.iter().zip(slots_of(board, &overloaded)) {
+        while quotas.is_overloaded(*node) {
             let Some((_, _, Reverse(slot), row)) = slots.pop() else { break };
             let topic = board.rows[row].topic;
-            let cap = |taker: u32| spread.has_room(board, topic, taker);
-            if let Some(taker) = takers.take(board, levels, row, *node, cap) {
-                board.put(slot, taker);
-                levels.amount[to_usize(*node)] -= 1;
-                spread.add(topic, taker);
+            let cap = |recipient: u32| spread.has_capacity(board, topic, recipient);
+            if let Some(recipient) = recipients.take(board, quotas, row, *node, cap) {
+                board.put(slot, recipient);
+                quotas.amount[to_usize(*node)] -= 1;
+                spread.add(topic, recipient);
             }
         }
-        if levels.is_over(*node) {
-            left.over.push(*node);
+        if quotas.is_overloaded(*node) {
+            unplaced.overloaded.push(*node);
         }
     }
-    left
+    unplaced
 }
 
 fn fill_vacancies(
     board: &mut Board<'_>,
-    levels: &mut Levels,
-    takers: &mut NodesBelowQuota,
-    left: &mut Unplaced,
+    quotas: &mut Quotas,
+    recipients: &mut NodesBelowQuota,
+    unplaced: &mut Unplaced,
 ) {
     if board.vacancies == 0 {
         return;
     }
-    let mut spread = OneTopic::new(board);
+    let mut spread = TopicCounts::new(board);
     for row in 0..board.rows.len() {
         for slot in to_usize(board.rows[row].first)..to_usize(board.rows[row].end) {
             if board.slots[slot] != NO_NODE {
                 continue;
             }
-            spread.turn_to(board, row);
-            match takers.take(board, levels, row, NO_NODE, |taker| spread.has_room(board, taker)) {
-                Some(taker) => {
-                    board.put(slot, taker);
-                    spread.counts[to_usize(taker)] += 1;
+            spread.select_topic(board, row);
+            match recipients
+                .take(board, quotas, row, NO_NODE, |recipient| spread.has_capacity(board, recipient))
+            {
+                Some(recipient) => {
+                    board.put(slot, recipient);
+                    spread.counts[to_usize(recipient)] += 1;
                 }
-                None => left.vacancies.push((row, slot)),
+                None => unplaced.vacancies.push((row, slot)),
             }
         }
     }
@@ -118,69 +120,69 @@ struct NodesBelowQuota {
     /// For each rack, its nodes below their quota: the part of the quota that the node lacks, in units of 2^-32; a hash
     /// that breaks ties; the number of the node.
     queues: Vec<BinaryHeap<(u64, u64, u32)>>,
-    aside: Vec<(u64, u64, u32)>,
+    skipped: Vec<(u64, u64, u32)>,
 }
 
 impl NodesBelowQuota {
-    fn new(board: &Board<'_>, levels: &Levels) -> NodesBelowQuota {
-        let mut takers = NodesBelowQuota { missing: Vec::new(), queues: Vec::new(), aside: Vec::new() };
+    fn new(board: &Board<'_>, quotas: &Quotas) -> NodesBelowQuota {
+        let mut recipients = NodesBelowQuota { missing: Vec::new(), queues: Vec::new(), skipped: Vec::new() };
         for rack in &board.racks {
-            let missing = rack.takers.iter().map(|node| levels.missing(*node)).sum();
-            let below = rack.takers.iter().filter(|node| levels.missing(**node) > 0);
-            takers.queues.push(below.map(|node| NodesBelowQuota::entry(board, levels, *node)).collect());
-            takers.missing.push(missing);
+            let missing = rack.recipients.iter().map(|node| quotas.missing(*node)).sum();
+            let below = rack.recipients.iter().filter(|node| quotas.missing(**node) > 0);
+            recipients.queues.push(below.map(|node| NodesBelowQuota::entry(board, quotas, *node)).collect());
+            recipients.missing.push(missing);
         }
-        takers
+        recipients
     }
 
-    fn entry(board: &Board<'_>, levels: &Levels, node: u32) -> (u64, u64, u32) {
-        let missing = levels.missing(node);
-        let part = (u128::from(missing) << 32) / u128::from(levels.quota[to_usize(node)].max(1));
+    fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> (u64, u64, u32) {
+        let missing = quotas.missing(node);
+        let part = (u128::from(missing) << 32) / u128::from(quotas.quota[to_usize(node)].max(1));
         let part = u64::try_from(part).expect("at most one");
         (part, hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing)), node)
     }
 
-    /// Chooses a node for a replica of a row, when the replica on `leaving` is removed. Nodes for which `has_room` is
+    /// Chooses a node for a replica of a row, when the replica on `leaving` is removed. Nodes for which `has_capacity` is
     /// false are chosen only if there are no others.
     fn take(
         &mut self,
         board: &Board<'_>,
-        levels: &mut Levels,
+        quotas: &mut Quotas,
         row: usize,
         leaving: u32,
-        has_room: impl Fn(u32) -> bool,
+        has_capacity: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.search(board, levels, row, leaving, has_room)
-            .or_else(|| self.search(board, levels, row, leaving, |_| true))
+        self.search(board, quotas, row, leaving, has_capacity)
+            .or_else(|| self.search(board, quotas, row, leaving, |_| true))
     }
 
     fn search(
         &mut self,
         board: &Board<'_>,
-        levels: &mut Levels,
+        quotas: &mut Quotas,
         row: usize,
         leaving: u32,
-        has_room: impl Fn(u32) -> bool,
+        has_capacity: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        let mut passed: Vec<usize> = Vec::new();
+        let mut skipped_racks: Vec<usize> = Vec::new();
         let key = board.rows[row].key;
         loop {
             let open = |rack: &usize| {
-                let misses = self.missing[*rack] > 0 && !passed.contains(rack);
-                misses && board.has_room(&board.rows[row], *rack, leaving)
+                let is_below_quota = self.missing[*rack] > 0 && !skipped_racks.contains(rack);
+                is_below_quota && board.has_capacity(&board.rows[row], *rack, leaving)
             };
             let rack = (0..self.missing.len())
                 .filter(open)
                 .max_by_key(|rack| (self.missing[*rack], hash::score(key, board.racks[*rack].hash)))?;
-            if let Some(node) = self.pop(board, row, rack, &has_room) {
+            if let Some(node) = self.pop(board, row, rack, &has_capacity) {
                 self.missing[rack] -= 1;
-                levels.amount[to_usize(node)] += 1;
-                if levels.missing(node) > 0 {
-                    self.queues[rack].push(NodesBelowQuota::entry(board, levels, node));
+                quotas.amount[to_usize(node)] += 1;
+                if quotas.missing(node) > 0 {
+                    self.queues[rack].push(NodesBelowQuota::entry(board, quotas, node));
                 }
                 return Some(node);
             }
-            passed.push(rack);
+            skipped_racks.push(rack);
         }
     }
 
@@ -190,38 +192,43 @@ impl NodesBelowQuota {
         board: &Board<'_>,
         row: usize,
         rack: usize,
-        has_room: impl Fn(u32) -> bool,
+        has_capacity: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let slots = board.slots_of(&board.rows[row]);
         let queue = &mut self.queues[rack];
         let mut found = None;
         while let Some(entry) = queue.pop() {
-            if !slots.contains(&entry.2) && has_room(entry.2) {
+            if !slots.contains(&entry.2) && has_capacity(entry.2) {
                 found = Some(entry.2);
                 break;
             }
-            self.aside.push(entry);
+            self.skipped.push(entry);
         }
-        queue.extend(self.aside.drain(..));
+        queue.extend(self.skipped.drain(..));
         found
     }
 }
 
 /// Number of replicas of one topic on each node.
-struct OneTopic {
+struct TopicCounts {
     topic: Option<u32>,
     counts: Vec<u64>,
     total: u64,
     weights: u64,
 }
 
-impl OneTopic {
-    fn new(board: &Board<'_>) -> OneTopic {
-        OneTopic { topic: None, counts: vec![0; board.node_entries.len()], total: 0, weights: weights(board) }
+impl TopicCounts {
+    fn new(board: &Board<'_>) -> TopicCounts {
+        TopicCounts {
+            topic: None,
+            counts: vec![0; board.node_entries.len()],
+            total: 0,
+            weights: weights(board),
+        }
     }
 
     /// Counts the replicas of the row's topic, unless it is the current one. Rows are sorted by topic.
-    fn turn_to(&mut self, board: &Board<'_>, row: usize) {
+    fn select_topic(&mut self, board: &Board<'_>, row: usize) {
         let topic = board.rows[row].topic;
         if self.topic == Some(topic) {
             return;
@@ -238,8 +245,8 @@ impl OneTopic {
         }
     }
 
-    fn has_room(&self, board: &Board<'_>, node: u32) -> bool {
-        is_below_twice(
+    fn has_capacity(&self, board: &Board<'_>, node: u32) -> bool {
+        is_below_twice_share(
             self.counts[to_usize(node)],
             self.total,
             board.node_entries[to_usize(node)].weight,
@@ -249,7 +256,7 @@ impl OneTopic {
 }
 
 /// Returns whether `count` is below twice a node's share of `total`.
-fn is_below_twice(count: u64, total: u64, weight: u32, weights: u64) -> bool {
+fn is_below_twice_share(count: u64, total: u64, weight: u32, weights: u64) -> bool {
     u128::from(count) * u128::from(weights) < u128::from(total) * 2 * u128::from(weight)
 }
 
@@ -262,18 +269,20 @@ struct Spread {
 }
 
 impl Spread {
-    fn of(board: &Board<'_>, takers: &NodesBelowQuota) -> Spread {
+    fn of(board: &Board<'_>, recipients: &NodesBelowQuota) -> Spread {
         let mut spread = Spread { counts: SortedMap::new(), totals: Vec::new(), weights: weights(board) };
-        let mut misses = vec![false; board.node_entries.len()];
-        let waiting = takers.queues.iter().flat_map(BinaryHeap::iter);
+        let mut is_below_quota = vec![false; board.node_entries.len()];
+        let waiting = recipients.queues.iter().flat_map(BinaryHeap::iter);
         for (_, _, node) in waiting {
-            misses[to_usize(*node)] = true;
+            is_below_quota[to_usize(*node)] = true;
         }
         for row in &board.rows {
             spread.totals.resize(to_usize(row.topic) + 1, 0);
             spread.totals[to_usize(row.topic)] += u64::from(row.end - row.first);
-            for node in
-                board.slots_of(row).iter().filter(|node| **node != NO_NODE && misses[to_usize(**node)])
+            for node in board
+                .slots_of(row)
+                .iter()
+                .filter(|node| **node != NO_NODE && is_below_quota[to_usize(**node)])
             {
                 spread.add(row.topic, *node);
             }
@@ -285,9 +294,9 @@ impl Spread {
         *self.counts.entry((topic, node)).or_insert(0) += 1;
     }
 
-    fn has_room(&self, board: &Board<'_>, topic: u32, node: u32) -> bool {
+    fn has_capacity(&self, board: &Board<'_>, topic: u32, node: u32) -> bool {
         let count = self.counts.get(&(topic, node)).copied().unwrap_or(0);
-        is_below_twice(
+        is_below_twice_share(
             count,
             self.totals[to_usize(topic)],
             board.node_entries[to_usize(node)].weight,
@@ -298,6 +307,6 @@ impl Spread {
 
 /// Returns the total weight of the nodes that take replicas.
 fn weights(board: &Board<'_>) -> u64 {
-    let takers = board.racks.iter().flat_map(|rack| &rack.takers);
-    takers.map(|node| u64::from(board.node_entries[to_usize(*node)].weight)).sum()
+    let recipients = board.racks.iter().flat_map(|rack| &rack.recipients);
+    recipients.map(|node| u64::from(board.node_entries[to_usize(*node)].weight)).sum()
 }

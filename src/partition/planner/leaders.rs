@@ -11,13 +11,13 @@
 
 use super::board::{Board, NO_NODE};
 use super::chain::{self, Reached, Step};
-use super::quota::Levels;
+use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
 /// Changes the order of replicas until the leaderships are as close to their quotas as possible.
-pub(super) fn balance(board: &mut Board<'_>, mut levels: Levels) {
-    let over: Vec<u32> = levels.all_over().collect();
-    if over.is_empty() {
+pub(super) fn balance(board: &mut Board<'_>, mut quotas: Quotas) {
+    let overloaded: Vec<u32> = quotas.overloaded_nodes().collect();
+    if overloaded.is_empty() {
         return;
     }
     let mut led = vec![Vec::new(); board.node_entries.len()];
@@ -26,11 +26,11 @@ pub(super) fn balance(board: &mut Board<'_>, mut levels: Levels) {
             led[to_usize(first)].push(number);
         }
     }
-    for node in over.iter() {
-        hand_over(board, &mut levels, &mut led, *node);
+    for node in overloaded.iter() {
+        transfer_directly(board, &mut quotas, &mut led, *node);
     }
-    for node in over {
-        while levels.is_over(node) {
+    for node in overloaded {
+        while quotas.is_overloaded(node) {
             let expand = |from: u32, reached: &mut Reached<'_>| {
                 for row in &led[to_usize(from)] {
                     for other in successors(board, *row) {
@@ -41,36 +41,36 @@ pub(super) fn balance(board: &mut Board<'_>, mut levels: Levels) {
                     }
                 }
             };
-            let Some(path) = chain::search(&levels, node, |_| (), expand) else { break };
+            let Some(path) = chain::search(&quotas, node, |_| (), expand) else { break };
             for (to, step) in path.backwards() {
                 let Step::Move { row, from } = step else { continue };
                 lead(board, row, to);
-                let place =
+                let position =
                     led[to_usize(from)].iter().position(|other| *other == row).expect("it leads the row");
-                led[to_usize(from)].swap_remove(place);
+                led[to_usize(from)].swap_remove(position);
                 led[to_usize(to)].push(row);
             }
-            chain::follow(&mut levels, &path);
+            chain::follow(&mut quotas, &path);
         }
     }
 }
 
 /// Moves the surplus leaderships of a node directly to nodes that have a replica and too few leaderships, as far as
 /// possible.
-fn hand_over(board: &mut Board<'_>, levels: &mut Levels, led: &mut [Vec<usize>], node: u32) {
-    let mut place = 0;
-    while levels.is_over(node) && place < led[to_usize(node)].len() {
-        let row = led[to_usize(node)][place];
-        let best = successors(board, row).max_by_key(|other| levels.missing(*other));
-        match best.filter(|other| levels.missing(*other) > 0) {
+fn transfer_directly(board: &mut Board<'_>, quotas: &mut Quotas, led: &mut [Vec<usize>], node: u32) {
+    let mut position = 0;
+    while quotas.is_overloaded(node) && position < led[to_usize(node)].len() {
+        let row = led[to_usize(node)][position];
+        let best = successors(board, row).max_by_key(|other| quotas.missing(*other));
+        match best.filter(|other| quotas.missing(*other) > 0) {
             Some(other) => {
-                led[to_usize(node)].swap_remove(place);
+                led[to_usize(node)].swap_remove(position);
                 led[to_usize(other)].push(row);
                 lead(board, row, other);
-                levels.amount[to_usize(node)] -= 1;
-                levels.amount[to_usize(other)] += 1;
+                quotas.amount[to_usize(node)] -= 1;
+                quotas.amount[to_usize(other)] += 1;
             }
-            None => place += 1,
+            None => position += 1,
         }
     }
 }
@@ -78,7 +78,7 @@ fn hand_over(board: &mut Board<'_>, levels: &mut Levels, led: &mut [Vec<usize>],
 /// Returns the other nodes that could lead a row.
 fn successors(board: &Board<'_>, row: usize) -> impl Iterator<Item = u32> {
     let others = board.slots_of(&board.rows[row]).iter().skip(1).copied();
-    others.filter(|other| *other != NO_NODE && board.takes(*other))
+    others.filter(|other| *other != NO_NODE && board.accepts_replicas(*other))
 }
 
 /// Returns the number of rows that each node leads.
@@ -92,7 +92,7 @@ pub(super) fn counts(board: &Board<'_>) -> Vec<u64> {
 
 /// Returns the leader of a row, if it is a node that takes replicas.
 fn leader(board: &Board<'_>, row: &super::board::Row) -> Option<u32> {
-    board.slots_of(row).first().copied().filter(|node| *node != NO_NODE && board.takes(*node))
+    board.slots_of(row).first().copied().filter(|node| *node != NO_NODE && board.accepts_replicas(*node))
 }
 
 /// Makes a node the first one in a row. The others keep their order.
@@ -100,6 +100,6 @@ fn lead(board: &mut Board<'_>, row: usize, node: u32) {
     let first = to_usize(board.rows[row].first);
     let end = to_usize(board.rows[row].end);
     let slots = &mut board.slots[first..end];
-    let place = slots.iter().position(|slot| *slot == node).expect("it has a replica");
-    slots[..=place].rotate_right(1);
+    let position = slots.iter().position(|slot| *slot == node).expect("it has a replica");
+    slots[..=position].rotate_right(1);
 }

@@ -198,10 +198,10 @@ pub enum PlanError {
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
     let before = certificate::InitialBalance::of(&board);
-    let Balanced { levels, bound, is_minimal } = balance_replicas(&mut board);
+    let Balanced { quotas, bound, is_minimal } = balance_replicas(&mut board);
     let leaderships = quota::leaders(&board, &leaders::counts(&board));
     leaders::balance(&mut board, leaderships);
-    let certificate = Certificate::of(&board, &levels, &before, bound, is_minimal);
+    let certificate = Certificate::of(&board, &quotas, &before, bound, is_minimal);
     Ok(Plan { changes: board.changes(), certificate })
 }
 
@@ -238,22 +238,23 @@ pub(crate) fn repair(
 
 /// The result of steps 2 to 5.
 struct Balanced {
-    levels: quota::Levels,
+    quotas: quota::Quotas,
     /// Lower bound on the moves.
     bound: u64,
     is_minimal: bool,
 }
 
 fn balance_replicas(board: &mut board::Board<'_>) -> Balanced {
-    let mut levels = quota::replicas(board);
-    let due = certificate::due(board, &levels);
-    let left = fill::fill(board, &mut levels);
-    chain::finish(board, &mut levels, left);
-    let reaches_bound = board.moves() <= certificate::lower_bound(board, &levels, due) && levels.are_met();
-    let is_minimal = reaches_bound || exact::improve(board, &mut levels);
-    let bound = certificate::lower_bound(board, &levels, due);
+    let mut quotas = quota::replicas(board);
+    let required_moves = certificate::required_moves(board, &quotas);
+    let unplaced = fill::fill(board, &mut quotas);
+    chain::finish(board, &mut quotas, unplaced);
+    let reaches_bound =
+        board.moves() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
+    let is_minimal = reaches_bound || exact::improve(board, &mut quotas);
+    let bound = certificate::lower_bound(board, &quotas, required_moves);
     board.restore_order();
-    Balanced { levels, bound, is_minimal }
+    Balanced { quotas, bound, is_minimal }
 }
 
 /// Returns each node's share of the replicas, rounded down and up. The test that tries all plans measures balance by it.
@@ -262,8 +263,8 @@ pub fn replica_shares(
     nodes: &[PlanNode],
     placements: &[Placement],
 ) -> Result<Vec<RangeInclusive<u64>>, PlanError> {
-    let levels = quota::replicas(&board::Board::new(nodes, placements)?);
-    Ok(levels.floor.iter().zip(&levels.ceil).map(|(floor, ceil)| *floor..=*ceil).collect())
+    let quotas = quota::replicas(&board::Board::new(nodes, placements)?);
+    Ok(quotas.floor.iter().zip(&quotas.ceil).map(|(floor, ceil)| *floor..=*ceil).collect())
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
 /// Current and intended amount of each node: replicas or leaderships.
-pub(super) struct Levels {
+pub(super) struct Quotas {
     /// Current amount.
     pub(super) amount: Vec<u64>,
     /// Intended amount: `floor` or `ceil`.
@@ -30,16 +30,16 @@ pub(super) struct Levels {
     pub(super) ceil: Vec<u64>,
 }
 
-impl Levels {
+impl Quotas {
     pub(super) fn missing(&self, node: u32) -> u64 {
         self.quota[to_usize(node)].saturating_sub(self.amount[to_usize(node)])
     }
 
     /// Returns the nodes that are above their quota.
-    pub(super) fn all_over(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn overloaded_nodes(&self) -> impl Iterator<Item = u32> {
         (0..)
             .zip(self.amount.iter().zip(&self.quota))
-            .filter(|(_, (has, quota))| has > quota)
+            .filter(|(_, (amount, quota))| amount > quota)
             .map(|(node, _)| node)
     }
 
@@ -47,7 +47,7 @@ impl Levels {
         self.amount == self.quota
     }
 
-    pub(super) fn is_over(&self, node: u32) -> bool {
+    pub(super) fn is_overloaded(&self, node: u32) -> bool {
         self.amount[to_usize(node)] > self.quota[to_usize(node)]
     }
 }
@@ -58,7 +58,7 @@ struct Recipient {
     node: u32,
     weight: u64,
     /// Maximum amount that it can take.
-    most: u64,
+    max: u64,
     /// Current amount.
     amount: u64,
     /// Number of its replicas that are not part of the plan, relative to its weight, in units of 2^-32.
@@ -68,16 +68,16 @@ struct Recipient {
 }
 
 impl Recipient {
-    fn new(board: &Board<'_>, node: u32, amount: u64, most: u64) -> Recipient {
+    fn new(board: &Board<'_>, node: u32, amount: u64, max: u64) -> Recipient {
         let node_entry = &board.node_entries[to_usize(node)];
         let burden = (u128::from(node_entry.burden) << 32) / u128::from(node_entry.weight);
-        Recipient { node, weight: u64::from(node_entry.weight), most, amount, burden, hash: node_entry.hash }
+        Recipient { node, weight: u64::from(node_entry.weight), max, amount, burden, hash: node_entry.hash }
     }
 }
 
 /// Computes the quotas of replicas. Nodes that only keep their replicas get no others.
-pub(super) fn replicas(board: &Board<'_>) -> Levels {
-    let mut levels = Levels {
+pub(super) fn replicas(board: &Board<'_>) -> Quotas {
+    let mut quotas = Quotas {
         amount: board.load.clone(),
         quota: board.load.clone(),
         floor: board.load.clone(),
@@ -85,64 +85,70 @@ pub(super) fn replicas(board: &Board<'_>) -> Levels {
     };
     let bounds = Bounds::of(board);
     let mut free: Vec<usize> = (0..board.racks.len()).collect();
-    let taker = |node: &u32| {
-        let most = board.node_entries[to_usize(*node)].capacity.min(bounds.rows);
-        Recipient::new(board, *node, board.load[to_usize(*node)], most)
+    let recipient = |node: &u32| {
+        let max = board.node_entries[to_usize(*node)].capacity.min(bounds.rows);
+        Recipient::new(board, *node, board.load[to_usize(*node)], max)
     };
-    let takers: Vec<Vec<Recipient>> =
-        board.racks.iter().map(|rack| rack.takers.iter().map(taker).collect()).collect();
+    let recipients: Vec<Vec<Recipient>> =
+        board.racks.iter().map(|rack| rack.recipients.iter().map(recipient).collect()).collect();
     let mut total = bounds.total;
     let mut found = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
-        let all: Vec<Recipient> = free.iter().flat_map(|rack| takers[*rack].iter().copied()).collect();
+        let all: Vec<Recipient> = free.iter().flat_map(|rack| recipients[*rack].iter().copied()).collect();
         let shares = shares(&all, total);
         let share_of = |rack: usize| {
-            let inside =
-                shares.iter().filter(|(taker, _)| board.node_entries[to_usize(taker.node)].rack == rack);
+            let inside = shares
+                .iter()
+                .filter(|(recipient, _)| board.node_entries[to_usize(recipient.node)].rack == rack);
             inside.map(|(_, share)| *share).collect::<Vec<Share>>()
         };
-        let Some(over) = free.iter().position(|rack| sum_exceeds(&share_of(*rack), bounds.rack[*rack]))
+        let Some(exceeding) = free.iter().position(|rack| sum_exceeds(&share_of(*rack), bounds.rack[*rack]))
         else {
             found.extend(shares);
             break;
         };
-        let rack = free.remove(over);
-        found.extend(self::shares(&takers[rack], bounds.rack[rack]));
+        let rack = free.remove(exceeding);
+        found.extend(self::shares(&recipients[rack], bounds.rack[rack]));
         total -= bounds.rack[rack];
     }
-    let bound = |taker: &Recipient| {
-        let rack = board.node_entries[to_usize(taker.node)].rack;
+    let bound = |recipient: &Recipient| {
+        let rack = board.node_entries[to_usize(recipient.node)].rack;
         (rack, bounds.rack[rack])
     };
-    hand_out(&mut levels, &found, bounds.total, bound);
-    levels
+    round_shares(&mut quotas, &found, bounds.total, bound);
+    quotas
 }
 
 /// Computes the quotas of leaderships: by weight, but at most one for each replica of the node.
-pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Levels {
-    leaderships(board, led, |taker| taker)
+pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Quotas {
+    leaderships(board, led, |recipient| recipient)
 }
 
 /// Does the same for new partitions, whose order costs nothing to change. The nodes that lead the fewest `others` are rounded up.
-pub(super) fn new_leaders(board: &Board<'_>, led: &[u64], others: &SortedMap<NodeId, u64>) -> Levels {
-    leaderships(board, led, |taker| {
-        let others = others.get(&board.node_entries[to_usize(taker.node)].id).copied().unwrap_or(0);
-        Recipient { amount: 0, burden: (u128::from(others) << 32) / u128::from(taker.weight), ..taker }
+pub(super) fn new_leaders(board: &Board<'_>, led: &[u64], others: &SortedMap<NodeId, u64>) -> Quotas {
+    leaderships(board, led, |recipient| {
+        let others = others.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
+        Recipient {
+            amount: 0,
+            burden: (u128::from(others) << 32) / u128::from(recipient.weight),
+            ..recipient
+        }
     })
 }
 
-fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Recipient) -> Levels {
-    let mut levels =
-        Levels { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
-    let taker = |node: &u32| Recipient::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
-    let takers: Vec<Recipient> =
-        board.racks.iter().flat_map(|rack| &rack.takers).map(taker).map(adjust).collect();
+fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Recipient) -> Quotas {
+    let mut quotas =
+        Quotas { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
+    let recipient =
+        |node: &u32| Recipient::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
+    let recipients: Vec<Recipient> =
+        board.racks.iter().flat_map(|rack| &rack.recipients).map(recipient).map(adjust).collect();
     let total = led.iter().sum();
-    let shares = shares(&takers, total);
-    hand_out(&mut levels, &shares, total, |_| (0, u64::MAX));
-    levels
+    let shares = shares(&recipients, total);
+    round_shares(&mut quotas, &shares, total, |_| (0, u64::MAX));
+    quotas
 }
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
@@ -157,13 +163,14 @@ struct Bounds {
 impl Bounds {
     fn of(board: &Board<'_>) -> Bounds {
         let mut bounds = Bounds { total: 0, rows: 0, rack: vec![0; board.racks.len()] };
-        let takers: Vec<u32> = board.racks.iter().map(|rack| saturating_u32(rack.takers.len())).collect();
+        let recipients: Vec<u32> =
+            board.racks.iter().map(|rack| saturating_u32(rack.recipients.len())).collect();
         // Rows of one shape take the same number of replicas from each rack. So they are counted instead of processed
         // one by one.
         let mut shapes = SortedMap::new();
         for row in &board.rows {
             let slots = board.slots_of(row);
-            let kept = slots.iter().filter(|node| **node != NO_NODE && !board.takes(**node));
+            let kept = slots.iter().filter(|node| **node != NO_NODE && !board.accepts_replicas(**node));
             let wanted =
                 row.end - row.first - u32::try_from(kept.clone().count()).expect("at most the factor");
             bounds.total += u64::from(wanted);
@@ -174,24 +181,24 @@ impl Bounds {
             let mut used = SortedMap::new();
             for node in kept {
                 let rack = board.rack_of(*node);
-                let most = wanted.min(takers[rack]);
+                let max = wanted.min(recipients[rack]);
                 let used = used.entry(rack).or_insert(0_u32);
-                let room = board.cap_in(row, rack).saturating_sub(*used);
-                let lost = most.min(room) - most.min(room.saturating_sub(1));
+                let capacity = board.cap_in(row, rack).saturating_sub(*used);
+                let lost = max.min(capacity) - max.min(capacity.saturating_sub(1));
                 *used += 1;
                 bounds.rack[rack] = bounds.rack[rack].wrapping_sub(u64::from(lost));
             }
         }
         for ((wanted, cap), rows) in shapes {
-            for (rack, takers) in takers.iter().enumerate() {
+            for (rack, recipients) in recipients.iter().enumerate() {
                 let cap = if rack == board.pool() { u32::MAX } else { cap };
-                let most = u64::from(wanted.min(cap).min(*takers)) * rows;
-                bounds.rack[rack] = bounds.rack[rack].wrapping_add(most);
+                let max = u64::from(wanted.min(cap).min(*recipients)) * rows;
+                bounds.rack[rack] = bounds.rack[rack].wrapping_add(max);
             }
         }
-        let most: u64 = (0..board.racks.len())
+        let max: u64 = (0..board.racks.len())
             .map(|rack| {
-                let inside = board.racks[rack].takers.iter();
+                let inside = board.racks[rack].recipients.iter();
                 let inside: u64 = inside
                     .map(|node| board.node_entries[to_usize(*node)].capacity.min(bounds.rows))
                     .fold(0, u64::saturating_add);
@@ -199,7 +206,7 @@ impl Bounds {
                 bounds.rack[rack]
             })
             .fold(0, u64::saturating_add);
-        bounds.total = bounds.total.min(most);
+        bounds.total = bounds.total.min(max);
         bounds
     }
 }
@@ -208,78 +215,82 @@ impl Bounds {
 #[derive(Clone, Copy)]
 struct Share {
     whole: u64,
-    rest: u128,
+    remainder: u128,
     of: u128,
 }
 
 /// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
-fn shares(takers: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
-    let mut is_full = vec![false; takers.len()];
-    let mut left = u128::from(total);
-    let mut weights = takers.iter().map(|taker| u128::from(taker.weight)).sum();
+fn shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
+    let mut is_full = vec![false; recipients.len()];
+    let mut remaining = u128::from(total);
+    let mut weights = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
     loop {
-        let over = |taker: &Recipient| left * u128::from(taker.weight) > u128::from(taker.most) * weights;
-        let full: Vec<usize> =
-            (0..takers.len()).filter(|number| !is_full[*number] && over(&takers[*number])).collect();
+        let exceeds_max = |recipient: &Recipient| {
+            remaining * u128::from(recipient.weight) > u128::from(recipient.max) * weights
+        };
+        let full: Vec<usize> = (0..recipients.len())
+            .filter(|number| !is_full[*number] && exceeds_max(&recipients[*number]))
+            .collect();
         if full.is_empty() {
             break;
         }
         for number in full {
             is_full[number] = true;
-            left = left.saturating_sub(u128::from(takers[number].most));
-            weights -= u128::from(takers[number].weight);
+            remaining = remaining.saturating_sub(u128::from(recipients[number].max));
+            weights -= u128::from(recipients[number].weight);
         }
     }
-    let share = |(taker, is_full): (&Recipient, &bool)| {
+    let share = |(recipient, is_full): (&Recipient, &bool)| {
         if *is_full || weights == 0 {
-            return (*taker, Share { whole: taker.most, rest: 0, of: 1 });
+            return (*recipient, Share { whole: recipient.max, remainder: 0, of: 1 });
         }
-        let product = left * u128::from(taker.weight);
+        let product = remaining * u128::from(recipient.weight);
         let whole = u64::try_from(product / weights).expect("at most the total");
-        (*taker, Share { whole, rest: product % weights, of: weights })
+        (*recipient, Share { whole, remainder: product % weights, of: weights })
     };
-    takers.iter().zip(&is_full).map(share).collect()
+    recipients.iter().zip(&is_full).map(share).collect()
 }
 
 /// Returns whether the sum of shares exceeds `bound`. All shares with a fraction have the same denominator.
 fn sum_exceeds(shares: &[Share], bound: u64) -> bool {
     let of = shares.iter().map(|share| share.of).max().unwrap_or(1);
     let whole: u128 = shares.iter().map(|share| u128::from(share.whole)).sum();
-    let rest: u128 = shares.iter().map(|share| share.rest).sum();
-    whole * of + rest > u128::from(bound) * of
+    let remainder: u128 = shares.iter().map(|share| share.remainder).sum();
+    whole * of + remainder > u128::from(bound) * of
 }
 
 /// Rounds the shares: all of them down, and then some up by one until the total is reached, as far as the limits of the
 /// racks allow.
-fn hand_out(
-    levels: &mut Levels,
+fn round_shares(
+    quotas: &mut Quotas,
     shares: &[(Recipient, Share)],
     total: u64,
     rack: impl Fn(&Recipient) -> (usize, u64),
 ) {
     let mut in_rack = SortedMap::new();
-    let mut left = total;
-    for (taker, share) in shares {
-        let node = to_usize(taker.node);
-        levels.floor[node] = share.whole;
-        levels.ceil[node] = share.whole + u64::from(share.rest > 0);
-        levels.quota[node] = share.whole;
-        *in_rack.entry(rack(taker).0).or_insert(0) += share.whole;
-        left -= share.whole;
+    let mut remaining = total;
+    for (recipient, share) in shares {
+        let node = to_usize(recipient.node);
+        quotas.floor[node] = share.whole;
+        quotas.ceil[node] = share.whole + u64::from(share.remainder > 0);
+        quotas.quota[node] = share.whole;
+        *in_rack.entry(rack(recipient).0).or_insert(0) += share.whole;
+        remaining -= share.whole;
     }
-    let mut order: Vec<&(Recipient, Share)> = shares.iter().filter(|(_, share)| share.rest > 0).collect();
-    order.sort_by_key(|(taker, share)| {
-        let is_above = taker.amount > share.whole;
-        let rest = (share.rest << 32) / share.of;
-        (Reverse(is_above), taker.burden, Reverse(rest), Reverse(taker.hash), taker.node)
+    let mut order: Vec<&(Recipient, Share)> =
+        shares.iter().filter(|(_, share)| share.remainder > 0).collect();
+    order.sort_by_key(|(recipient, share)| {
+        let is_above = recipient.amount > share.whole;
+        let remainder = (share.remainder << 32) / share.of;
+        (Reverse(is_above), recipient.burden, Reverse(remainder), Reverse(recipient.hash), recipient.node)
     });
-    for (taker, _) in order {
-        let (rack, bound) = rack(taker);
+    for (recipient, _) in order {
+        let (rack, bound) = rack(recipient);
         let inside = in_rack.get_mut(&rack).expect("each taker was counted");
-        if left > 0 && *inside < bound {
-            levels.quota[to_usize(taker.node)] += 1;
+        if remaining > 0 && *inside < bound {
+            quotas.quota[to_usize(recipient.node)] += 1;
             *inside += 1;
-            left -= 1;
+            remaining -= 1;
         }
     }
 }

@@ -29,29 +29,33 @@ pub(super) fn fill(board: &mut Board<'_>, number: usize, admit: Admit<'_>) {
 pub(super) fn spread(board: &mut Board<'_>, number: usize, admit: Admit<'_>) {
     loop {
         let row = &board.rows[number];
-        let movable =
-            board.slots_of(row).iter().copied().filter(|node| *node != NO_NODE && board.takes(*node));
+        let movable = board
+            .slots_of(row)
+            .iter()
+            .copied()
+            .filter(|node| *node != NO_NODE && board.accepts_replicas(*node));
         let Some(from) = movable.max_by_key(|node| in_rack_of(board, row, *node)) else { return };
-        let Some(most) = in_rack_of(board, row, from).checked_sub(2) else { return };
-        let Some(to) = choose(board, row, most, admit) else { return };
+        let Some(max) = in_rack_of(board, row, from).checked_sub(2) else { return };
+        let Some(to) = choose(board, row, max, admit) else { return };
         board.replace(number, from, to);
     }
 }
 
-/// Returns the best node for another replica of a row, among those whose racks have at most `most` of its replicas.
-fn choose(board: &Board<'_>, row: &Row, most: u32, admit: Admit<'_>) -> Option<u32> {
-    let takers = board.racks.iter().flat_map(|rack| &rack.takers).copied();
+/// Returns the best node for another replica of a row, among those whose racks have at most `max` of its replicas.
+fn choose(board: &Board<'_>, row: &Row, max: u32, admit: Admit<'_>) -> Option<u32> {
+    let recipients = board.racks.iter().flat_map(|rack| &rack.recipients).copied();
     let free =
-        takers.filter(|node| !board.slots_of(row).contains(node) && in_rack_of(board, row, *node) <= most);
+        recipients.filter(|node| !board.slots_of(row).contains(node) && in_rack_of(board, row, *node) <= max);
     let rank = |node: u32| {
         let entry = &board.node_entries[to_usize(node)];
         let load =
             (u128::from(board.load[to_usize(node)] + entry.burden + 1) << 32) / u128::from(entry.weight);
-        (in_rack_of(board, row, node), !board.held(row, node), load, hash::score(row.key, entry.hash))
+        (in_rack_of(board, row, node), !board.had_replica(row, node), load, hash::score(row.key, entry.hash))
     };
     let mut ranked: BinaryHeap<_> = free.map(|node| Reverse((rank(node), node))).collect();
     while let Some(Reverse((_, node))) = ranked.pop() {
-        if board.held(row, node) || admit(board.partition(row), board.node_entries[to_usize(node)].id) {
+        if board.had_replica(row, node) || admit(board.partition(row), board.node_entries[to_usize(node)].id)
+        {
             return Some(node);
         }
     }
@@ -61,5 +65,5 @@ fn choose(board: &Board<'_>, row: &Row, most: u32, admit: Admit<'_>) -> Option<u
 /// Returns the number of a row's replicas in the rack of a node, or 0 if the node has no rack.
 fn in_rack_of(board: &Board<'_>, row: &Row, node: u32) -> u32 {
     let rack = board.rack_of(node);
-    if rack == board.pool() { 0 } else { board.uses(board.slots_of(row), rack) }
+    if rack == board.pool() { 0 } else { board.count_in_rack(board.slots_of(row), rack) }
 }

@@ -139,7 +139,7 @@ pub fn next<'a>(
         match change_progress(change, &state) {
             ChangeProgress::Done => done += 1,
             ChangeProgress::UnderWay => open.push(Step { partition: change.partition, state, target: None }),
-            ChangeProgress::Next(target) if can_end(&state, &target) => {
+            ChangeProgress::Next(target) if can_complete(&state, &target) => {
                 open.push(Step { partition: change.partition, state, target: Some(target) });
             }
             // Otherwise it would use up the limits and wait forever.
@@ -184,7 +184,7 @@ pub(crate) fn select(
             target.iter().copied().filter(|node| !current_state.replicas.contains(node)).collect();
         let is_paused = is_at_risk && is_safe && !copied.is_empty();
         schedule.is_paused |= is_paused;
-        let is_limited = copied.iter().any(|node| !loads.has_room(*node, current_state.leader));
+        let is_limited = copied.iter().any(|node| !loads.has_capacity(*node, current_state.leader));
         if is_paused || is_limited || !admit(partition, &copied) {
             schedule.waiting += 1;
             continue;
@@ -199,7 +199,7 @@ pub(crate) fn select(
 
 /// Returns whether a reassignment can complete in the current state: there is a leader to copy from, and all remaining
 /// replicas are in sync.
-fn can_end(now: &Now<'_>, target: &[NodeId]) -> bool {
+fn can_complete(now: &Now<'_>, target: &[NodeId]) -> bool {
     let is_move =
         target.len() != now.replicas.len() || target.iter().any(|node| !now.replicas.contains(node));
     let stays = |node: &&NodeId| now.replicas.contains(node);
@@ -220,14 +220,14 @@ pub(crate) fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress 
     }
     let mut target = now.replicas.to_vec();
     let is_gone = |node: &NodeId| !change.to.contains(node) && !now.in_sync.contains(node);
-    let at_once = now.replicas.iter().filter(|node| is_gone(node)).count().max(1);
-    for _ in 0..at_once {
+    let replaced_count = now.replicas.iter().filter(|node| is_gone(node)).count().max(1);
+    for _ in 0..replaced_count {
         let missing = change.to.iter().find(|node| !target.contains(node));
         let surplus = target.iter().position(is_gone);
         let surplus = surplus.or_else(|| target.iter().position(|node| !change.to.contains(node)));
         match (missing, surplus) {
             // Replace one by one as long as possible. The number of replicas changes last.
-            (Some(add), Some(place)) => target[place] = *add,
+            (Some(add), Some(position)) => target[position] = *add,
             (Some(add), None) => target.push(*add),
             (None, Some(_)) | (None, None) => target.clone_from(&change.to),
         }
@@ -255,7 +255,7 @@ struct Loads {
 }
 
 impl Loads {
-    fn has_room(&self, to: NodeId, from: Option<NodeId>) -> bool {
+    fn has_capacity(&self, to: NodeId, from: Option<NodeId>) -> bool {
         let below = |count: Option<&u32>| count.copied().unwrap_or(0) < self.limits.per_node;
         let source = from.is_none_or(|from| below(self.from.get(&from)));
         self.total < self.limits.total && below(self.to.get(&to)) && source

@@ -34,10 +34,10 @@ impl Epochs {
 
     /// Removes the epochs that end at `start` or earlier, after the log was trimmed to `start`.
     pub fn trim(&mut self, start: Offset) {
-        let before = self.starts.partition_point(|(_, begins)| *begins <= start);
+        let before = self.starts.partition_point(|(_, first)| *first <= start);
         self.starts.drain(..before.saturating_sub(1));
-        if let Some((_, begins)) = self.starts.first_mut() {
-            *begins = start.max(*begins);
+        if let Some((_, first)) = self.starts.first_mut() {
+            *first = start.max(*first);
         }
     }
 
@@ -52,9 +52,9 @@ impl Epochs {
     #[must_use]
     pub fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> (Option<LeaderEpoch>, Offset) {
         let after = self.starts.partition_point(|(known, _)| *known <= epoch);
-        let ends = self.starts.get(after).map_or(end, |(_, start)| *start);
-        let last = after.checked_sub(1).and_then(|place| self.starts.get(place));
-        (last.map(|(known, _)| *known), ends)
+        let epoch_end = self.starts.get(after).map_or(end, |(_, start)| *start);
+        let last = after.checked_sub(1).and_then(|position| self.starts.get(position));
+        (last.map(|(known, _)| *known), epoch_end)
     }
 
     /// Returns the epoch of the last record of a log that ends at `end`.

@@ -23,7 +23,7 @@ impl Replica {
         matches!(self.role, Role::Follower { shares_history: false, .. })
     }
 
-    fn note_shared_history(&mut self) {
+    fn mark_history_shared(&mut self) {
         if let Role::Follower { shares_history, .. } = &mut self.role {
             *shares_history = true;
         }
@@ -105,7 +105,7 @@ impl Replica {
     }
 
     fn append_all(&mut self, epoch: LeaderEpoch, records: Vec<Batch>, high_watermark: Offset, start: Offset) {
-        self.note_shared_history();
+        self.mark_history_shared();
         for batch in records {
             if !self.follows(epoch, &batch) {
                 self.stats.answers_malformed += 1;
@@ -133,9 +133,9 @@ impl Replica {
     /// nothing changes nothing.
     fn truncate_to(&mut self, epoch: LeaderEpoch, end: Offset) -> bool {
         let to = match self.epochs.end_of(epoch, self.log.end) {
-            (Some(own), ends) if own == epoch => ends.min(end),
+            (Some(own), epoch_end) if own == epoch => epoch_end.min(end),
             // This log has no records of that epoch: all of its later epochs are removed.
-            (Some(_), ends) => ends,
+            (Some(_), epoch_end) => epoch_end,
             // All epochs in this log are later, and the leader has none of them: nothing is left.
             (None, _) => self.log.start,
         };
@@ -156,7 +156,7 @@ impl Replica {
 
     /// Starts an empty log, since the leader has nothing to compare this one with (KAFKA-9491).
     fn restart(&mut self, start: Offset) {
-        self.note_shared_history();
+        self.mark_history_shared();
         if (self.log.start, self.log.end) == (start, start) {
             return;
         }

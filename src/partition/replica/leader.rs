@@ -40,40 +40,41 @@ pub struct Produce {
 
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
-        let proposal = leader.proposal.as_ref().map(|(_, again)| *again);
+        let proposal = leader.proposal.as_ref().map(|(_, retry_at)| *retry_at);
         let lagging = self.others_in_sync().filter(|_| proposal.is_none());
-        let lags = lagging.filter_map(|node| self.lag_deadline(leader, node)).min();
-        let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
-        let awaits = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
-        [proposal, lags, gives_up, awaits].into_iter().flatten().min()
+        let lag_timeout = lagging.filter_map(|node| self.lag_deadline(leader, node)).min();
+        let write_timeout = leader.waiting.iter().map(|write| write.until).min();
+        let joiner_timeout = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
+        [proposal, lag_timeout, write_timeout, joiner_timeout].into_iter().flatten().min()
     }
 
     /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
     fn lag_deadline(&self, leader: &Leader, node: NodeId) -> Option<Instant> {
-        let patience = if leader.followers.contains_key(&node) {
+        let timeout = if leader.followers.contains_key(&node) {
             self.settings.lag_max
         } else {
             // The high watermark is unknown until it fetches, and by default a call times out after `lag_max`, too.
-            (self.settings.lag_max / 2).saturating_sub(self.absences.get(&node).copied().unwrap_or_default())
+            (self.settings.lag_max / 2)
+                .saturating_sub(self.silent_times.get(&node).copied().unwrap_or_default())
         };
         // The follower may have been well under other leaders, so it always gets a chance to fetch.
-        Some(leader.lags_since(node, self.log.offsets())? + patience.max(self.settings.lag_max / 4))
+        Some(leader.lags_since(node, self.log.offsets())? + timeout.max(self.settings.lag_max / 4))
     }
 
     /// Records who has not fetched, if the new view ends this leader's epoch.
     ///
     /// Otherwise frequent elections would keep such a follower in the ISR, and nothing would commit.
-    pub(super) fn update_absences(&mut self, now: Instant) {
+    pub(super) fn update_silent_times(&mut self, now: Instant) {
         let record = &self.view.partition;
         if let Role::Leader(leader) = &self.role
             && leader.epoch != record.leader_epoch
         {
             for node in record.in_sync.iter().filter(|node| **node != self.own) {
-                *self.absences.entry(*node).or_default() += now.saturating_since(leader.since);
+                *self.silent_times.entry(*node).or_default() += now.saturating_since(leader.since);
             }
-            self.absences.retain(|node, _| !leader.followers.contains_key(node));
+            self.silent_times.retain(|node, _| !leader.followers.contains_key(node));
         }
-        self.absences.retain(|node, _| record.in_sync.contains(node));
+        self.silent_times.retain(|node, _| record.in_sync.contains(node));
     }
 
     pub(super) fn assert_leader_invariants(&self, leader: &Leader) {
@@ -115,7 +116,7 @@ impl Replica {
             self.propose(now, self.view.partition.in_sync.clone(), false);
         }
         self.fail_waiting_under_min_in_sync();
-        self.advance();
+        self.advance_high_watermark();
     }
 
     fn begin_epoch(&mut self, now: Instant, epoch: LeaderEpoch) {
@@ -153,8 +154,8 @@ impl Replica {
         let end = batch.end();
         self.log.end = end;
         if acks != Acks::None {
-            let is_leader_enough = acks == Acks::Leader;
-            leader.waiting.push_back(PendingWrite { request, first, end, is_leader_enough, until });
+            let is_leader_ack = acks == Acks::Leader;
+            leader.waiting.push_back(PendingWrite { request, first, end, is_leader_ack, until });
         }
         self.effects.push_back(Effect::Append(batch));
     }
@@ -163,8 +164,8 @@ impl Replica {
     ///
     /// The producer gets its response once the original batch satisfies `acks`.
     pub fn produced_before(&mut self, request: RequestId, acks: Acks, until: Instant, written: Written) {
-        let is_leader_enough = acks != Acks::All;
-        let is_done = written.end() <= if is_leader_enough { self.log.durable } else { self.high_watermark };
+        let is_leader_ack = acks != Acks::All;
+        let is_done = written.end() <= if is_leader_ack { self.log.durable } else { self.high_watermark };
         let result = match self.may_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
             _ if is_done => Ok(written.first),
@@ -173,8 +174,8 @@ impl Replica {
                 let leader = self.role.leader_mut();
                 let first = written.first;
                 let end = written.end();
-                let place = leader.waiting.partition_point(|waiting| waiting.first <= first);
-                leader.waiting.insert(place, PendingWrite { request, first, end, is_leader_enough, until });
+                let position = leader.waiting.partition_point(|write| write.first <= first);
+                leader.waiting.insert(position, PendingWrite { request, first, end, is_leader_ack, until });
                 return;
             }
         };
@@ -204,21 +205,21 @@ impl Replica {
     }
 
     fn answer_to(&mut self, now: Instant, from: NodeId, fetch: &Fetch) -> Result<Answer, FetchRefusal> {
-        self.judge(from, fetch)?;
+        self.check_fetch(from, fetch)?;
         if fetch.at == Fetch::BEYOND {
-            self.note_start(now, from, fetch);
+            self.record_start(now, from, fetch);
         }
         let difference = self.compare(fetch);
         if difference.is_none() || fetch.at < self.log.start {
-            self.note_joiner(now, from, fetch);
+            self.record_joiner(now, from, fetch);
         }
         if let Some(difference) = difference {
             return Ok(difference);
         }
-        self.note_progress(now, from, fetch);
+        self.record_progress(now, from, fetch);
         self.propose_isr_expansion(now, from);
         // The records that this follower has may complete a commit.
-        self.advance();
+        self.advance_high_watermark();
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
 
@@ -234,7 +235,7 @@ impl Replica {
     #[must_use]
     pub fn serve_again(&self, from: NodeId, fetch: Fetch) -> Fetched {
         let matches = Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
-        let answer = match self.judge(from, &fetch) {
+        let answer = match self.check_fetch(from, &fetch) {
             Ok(()) => self.compare(&fetch).unwrap_or(matches),
             Err(refusal) => Answer::Refused(refusal),
         };
@@ -242,7 +243,7 @@ impl Replica {
     }
 
     /// Checks that this replica can answer a fetch.
-    fn judge(&self, from: NodeId, fetch: &Fetch) -> Result<(), FetchRefusal> {
+    fn check_fetch(&self, from: NodeId, fetch: &Fetch) -> Result<(), FetchRefusal> {
         let Role::Leader(leader) = &self.role else { return Err(FetchRefusal::NotLeader) };
         let current = leader.epoch;
         if fetch.leader_epoch < current {
@@ -282,29 +283,31 @@ impl Replica {
         (fetch.at > self.log.end).then_some(Answer::OutOfRange { start })
     }
 
-    fn note_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+    fn record_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         let before = leader.followers.get(&from).filter(|progress| progress.session == fetch.session);
-        let start = Reported::next(before.map(|it| it.start), now, fetch.knows.1, self.log.start);
-        let end = Reported::next(before.map(|it| it.end), now, fetch.at, self.log.end);
+        let start = Reported::next(before.map(|progress| progress.start), now, fetch.knows.1, self.log.start);
+        let end = Reported::next(before.map(|progress| progress.end), now, fetch.at, self.log.end);
         leader.followers.insert(from, Progress { session: fetch.session, start, end });
     }
 
-    fn note_joiner(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+    fn record_joiner(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         if self.view.may_join(from, fetch.session) {
             let joiners = &mut self.role.leader_mut().joiners;
             let joiner = joiners.entry(from).or_insert_with(|| Joiner::new(now, fetch, self.log.end));
-            joiner.note_fetch(now, fetch.at, self.log.offsets(), self.settings.lag_max);
+            joiner.on_fetch(now, fetch.at, self.log.offsets(), self.settings.lag_max);
         }
     }
 
     /// Notes the start of a follower that fetches no records, if its log has matched in this epoch.
-    fn note_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+    fn record_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
-        if let Some(progress) = leader.followers.get_mut(&from).filter(|it| it.session == fetch.session) {
+        if let Some(progress) =
+            leader.followers.get_mut(&from).filter(|progress| progress.session == fetch.session)
+        {
             let start = fetch.knows.1.max(progress.start.offset);
             progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
-            self.advance();
+            self.advance_high_watermark();
         }
     }
 
@@ -314,17 +317,17 @@ impl Replica {
         let record = &self.view.partition;
         let progress = leader.followers.get(&from).expect("the progress of the fetch was noted");
         // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
-        let is_free = leader.proposal.is_none();
-        let is_there = self.view.may_join(from, progress.session);
+        let has_no_proposal = leader.proposal.is_none();
+        let may_join = self.view.may_join(from, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
-        let has_all = progress.end.offset >= self.high_watermark.max(leader.start)
+        let has_committed = progress.end.offset >= self.high_watermark.max(leader.start)
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
-        let is_close = progress.end.offset == self.log.end
+        let keeps_up = progress.end.offset == self.log.end
             || progress.end.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
-        if !is_free || !is_there || !has_all || !is_close {
+        if !has_no_proposal || !may_join || !has_committed || !keeps_up {
             return;
         }
         let mut in_sync = record.in_sync.clone();
@@ -388,12 +391,12 @@ impl Replica {
     /// stops waiting for lagging followers. It proposes to remove those that are in the ISR.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.drop_lagging_joiners(now);
-        self.fail_waiting(|waiting| waiting.until <= now, ProduceError::TimedOut);
-        let again = now + self.settings.proposal_timeout;
+        self.fail_waiting(|write| write.until <= now, ProduceError::TimedOut);
+        let retry_at = now + self.settings.proposal_timeout;
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some((alteration, due)) = &mut leader.proposal {
             if *due <= now {
-                *due = again;
+                *due = retry_at;
                 self.effects.push_back(Effect::Propose(alteration.clone()));
             }
             return;
@@ -404,7 +407,7 @@ impl Replica {
     fn drop_lagging_joiners(&mut self, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.joiners.retain(|_, joiner| joiner.awaited_until.is_none_or(|until| now < until));
-        self.advance();
+        self.advance_high_watermark();
     }
 
     fn propose_isr_shrink(&mut self, now: Instant) {
@@ -412,10 +415,10 @@ impl Replica {
         let lags =
             |node: NodeId| node != self.own && self.lag_deadline(leader, node).is_some_and(|due| due <= now);
         let in_sync = &self.view.partition.in_sync;
-        let left: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
-        if left.len() < in_sync.len() {
+        let remaining: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
+        if remaining.len() < in_sync.len() {
             self.stats.put_out += 1;
-            self.propose(now, left, false);
+            self.propose(now, remaining, false);
         }
     }
 
@@ -435,7 +438,7 @@ impl Replica {
     }
 
     /// Commits the records and the deletions that all replicas have which are in sync, proposed, or about to join.
-    pub(super) fn advance(&mut self) {
+    pub(super) fn advance_high_watermark(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             return;
@@ -444,60 +447,57 @@ impl Replica {
         let mut start = self.log.durable_start;
         let mut end = self.log.durable;
         for node in counted.chain(leader.awaited()).filter(|node| *node != self.own) {
-            let Some(has) = leader.followers.get(&node) else { return };
-            start = start.min(has.start.offset);
-            end = end.min(has.end.offset);
+            let Some(progress) = leader.followers.get(&node) else { return };
+            start = start.min(progress.start.offset);
+            end = end.min(progress.end.offset);
         }
         let leader = self.role.leader_mut();
         leader.committed_start = leader.committed_start.max(Some(start));
         if end > self.high_watermark {
             self.high_watermark = end;
             self.effects.push_back(Effect::Committed(end));
-            self.acknowledge(|waiting| waiting.end <= end);
+            self.acknowledge(|write| write.end <= end);
         }
     }
 
     /// Acknowledges the records that need to be on the leader's disk only, and are there.
     pub(super) fn acknowledge_durable(&mut self) {
         let durable = self.log.durable;
-        self.acknowledge(|waiting| waiting.is_leader_enough && waiting.end <= durable);
+        self.acknowledge(|write| write.is_leader_ack && write.end <= durable);
     }
 
     fn acknowledge(&mut self, is_done: impl Fn(&PendingWrite) -> bool) {
-        self.answer(is_done, |waiting| Ok(waiting.first));
+        self.answer(is_done, |write| Ok(write.first));
     }
 
-    fn fail_waiting(&mut self, is_over: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
-        self.answer(is_over, |_| Err(error));
+    fn fail_waiting(&mut self, should_fail: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
+        self.answer(should_fail, |_| Err(error));
     }
 
     /// Answers producers that wait for a commit if too few replicas are in sync. Nothing is committed then, for an
     /// unknown time.
     fn fail_waiting_under_min_in_sync(&mut self) {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
-            self.fail_waiting(
-                |waiting| !waiting.is_leader_enough,
-                ProduceError::NotEnoughReplicasAfterAppend,
-            );
+            self.fail_waiting(|write| !write.is_leader_ack, ProduceError::NotEnoughReplicasAfterAppend);
         }
     }
 
     fn answer(
         &mut self,
-        is_meant: impl Fn(&PendingWrite) -> bool,
+        is_selected: impl Fn(&PendingWrite) -> bool,
         result: impl Fn(&PendingWrite) -> Result<Offset, ProduceError>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.waiting.iter().any(&is_meant) {
+        if !leader.waiting.iter().any(&is_selected) {
             return;
         }
-        for waiting in core::mem::take(&mut leader.waiting) {
-            if is_meant(&waiting) {
-                let request = waiting.request;
-                let result = result(&waiting);
+        for write in core::mem::take(&mut leader.waiting) {
+            if is_selected(&write) {
+                let request = write.request;
+                let result = result(&write);
                 self.effects.push_back(Effect::Reply { request, result });
             } else {
-                leader.waiting.push_back(waiting);
+                leader.waiting.push_back(write);
             }
         }
     }

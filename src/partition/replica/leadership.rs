@@ -53,7 +53,7 @@ pub(super) struct Reported {
     /// Start of the current round, which ends when the follower has what the leader had then.
     at: Instant,
     /// The leader's own offset at that time.
-    leader_had: Offset,
+    leader_offset: Offset,
     /// Time at which the follower was last level with the leader.
     pub(super) caught_up: Option<Instant>,
 }
@@ -64,17 +64,17 @@ impl Reported {
         before: Option<Reported>,
         now: Instant,
         offset: Offset,
-        leader_has: Offset,
+        leader_offset: Offset,
     ) -> Reported {
         let caught_up = match before {
-            _ if offset >= leader_has => Some(now),
+            _ if offset >= leader_offset => Some(now),
             // The follower has everything that was there when the round began. So it counts as caught up at that time.
-            Some(before) if offset >= before.leader_had => Some(before.at),
+            Some(before) if offset >= before.leader_offset => Some(before.at),
             // Responses are pipelined, so a round can take many reports.
             Some(before) => return Reported { offset, ..before },
             None => None,
         };
-        Reported { offset, at: now, leader_had: leader_has, caught_up }
+        Reported { offset, at: now, leader_offset, caught_up }
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) struct Joiner {
     /// Offset of its last fetch.
     fetched: Offset,
     /// Offset of the first record that it still has to copy.
-    needs: Reported,
+    next_needed: Reported,
     last_round: Option<Duration>,
     /// Time until which commits wait for it. An ISR member would be removed then.
     pub(super) awaited_until: Option<Instant>,
@@ -97,19 +97,25 @@ pub(super) struct Joiner {
 
 impl Joiner {
     pub(super) fn new(now: Instant, fetch: &Fetch, log_end: Offset) -> Joiner {
-        let needs = Reported::next(None, now, fetch.at, log_end);
-        Joiner { session: fetch.session, fetched: fetch.at, needs, last_round: None, awaited_until: None }
+        let next_needed = Reported::next(None, now, fetch.at, log_end);
+        Joiner {
+            session: fetch.session,
+            fetched: fetch.at,
+            next_needed,
+            last_round: None,
+            awaited_until: None,
+        }
     }
 
     /// Notes a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
-    pub(super) fn note_fetch(&mut self, now: Instant, at: Offset, log: Range<Offset>, lag_max: Duration) {
+    pub(super) fn on_fetch(&mut self, now: Instant, at: Offset, log: Range<Offset>, lag_max: Duration) {
         if at <= self.fetched {
             return;
         }
         self.fetched = at;
-        let before = self.needs;
-        self.needs = Reported::next(Some(before), now, at.max(log.start), log.end);
-        if self.needs.offset < before.leader_had {
+        let before = self.next_needed;
+        self.next_needed = Reported::next(Some(before), now, at.max(log.start), log.end);
+        if self.next_needed.offset < before.leader_offset {
             return;
         }
         let round = now.saturating_since(before.at);
@@ -128,7 +134,7 @@ pub(super) struct PendingWrite {
     pub(super) first: Offset,
     pub(super) end: Offset,
     /// Whether the records need to be on the leader's disk only.
-    pub(super) is_leader_enough: bool,
+    pub(super) is_leader_ack: bool,
     pub(super) until: Instant,
 }
 

@@ -245,7 +245,7 @@ pub struct Replica {
     role: Role,
     /// Members of the ISR that never fetched in the last epochs that this replica led, with the length of those epochs.
     #[serde(default)]
-    absences: SortedMap<NodeId, Duration>,
+    silent_times: SortedMap<NodeId, Duration>,
     log: Extent,
     epochs: Epochs,
     high_watermark: Offset,
@@ -258,7 +258,7 @@ pub struct Replica {
 /// Replicas with equal hashes and equal settings behave alike on the same input. Settings and counters are not hashed.
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.own, self.session, self.id, &self.view, &self.role, &self.absences).hash(state);
+        (self.own, self.session, self.id, &self.view, &self.role, &self.silent_times).hash(state);
         (self.log, &self.epochs, self.high_watermark, &self.effects, self.is_removed).hash(state);
     }
 }
@@ -327,7 +327,7 @@ impl Replica {
             settings,
             view,
             role: Role::Idle,
-            absences: SortedMap::new(),
+            silent_times: SortedMap::new(),
             log,
             epochs,
             high_watermark,
@@ -335,7 +335,7 @@ impl Replica {
             is_removed: false,
             stats: Stats::default(),
         };
-        replica.take_role(now, true);
+        replica.update_role(now, true);
         replica
     }
 
@@ -349,11 +349,11 @@ impl Replica {
         }
         let is_record_new = view.partition.epoch > self.view.partition.epoch;
         self.view = view;
-        self.update_absences(now);
-        self.take_role(now, is_record_new);
+        self.update_silent_times(now);
+        self.update_role(now, is_record_new);
     }
 
-    fn take_role(&mut self, now: Instant, is_record_new: bool) {
+    fn update_role(&mut self, now: Instant, is_record_new: bool) {
         let record = &self.view.partition;
         if self.view.session(self.own) != Some(self.session) {
             // Another process has registered as this node. Or the view is older than this session, and the replica may
@@ -409,7 +409,7 @@ impl Replica {
         self.log.durable_start = self.log.durable_start.max(mark.start);
         self.log.durable = self.log.durable.max(mark.end);
         self.acknowledge_durable();
-        self.advance();
+        self.advance_high_watermark();
     }
 
     /// Deletes the committed and durable records before `start`, and returns the new start offset.
@@ -532,7 +532,7 @@ impl Replica {
             self.high_watermark
         );
         assert!(start <= self.high_watermark, "what is not committed was dropped");
-        assert!(self.epochs.iter().all(|(_, begins)| begins <= end), "an epoch begins behind the end");
+        assert!(self.epochs.iter().all(|(_, first)| first <= end), "an epoch begins behind the end");
         let ascends =
             |((a, from), (b, to)): ((LeaderEpoch, Offset), (LeaderEpoch, Offset))| a < b && from < to;
         assert!(self.epochs.iter().zip(self.epochs.iter().skip(1)).all(ascends), "epochs ascend");

@@ -54,7 +54,7 @@ const UNCOMMITTED_MAX: usize = 1024;
 /// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Producers {
-    of: SortedMap<ProducerId, VecDeque<Written>>,
+    by_producer: SortedMap<ProducerId, VecDeque<Written>>,
     /// Producers by the offset of their last batch.
     last: SortedMap<Offset, ProducerId>,
 }
@@ -99,16 +99,16 @@ pub enum Sequel {
 impl Producers {
     /// Returns the offset after the last batch of any producer.
     pub(crate) fn end(&self) -> Offset {
-        let last = self.last.values().next_back().and_then(|producer| self.of.get(producer)?.back());
+        let last = self.last.values().next_back().and_then(|producer| self.by_producer.get(producer)?.back());
         last.map(Written::end).unwrap_or_default()
     }
 
     /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
     pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
-        let Some(written) = self.of.get(&stamp.producer) else { return Sequel::Next };
-        let is_it = |written: &&Written| written.sequence == stamp.sequence && written.count == count;
-        if let Some(before) = written.iter().rev().find(is_it) {
+        let Some(written) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
+        let is_duplicate = |written: &&Written| written.sequence == stamp.sequence && written.count == count;
+        if let Some(before) = written.iter().rev().find(is_duplicate) {
             return Sequel::Repeats(*before);
         }
         let expected = written.back().map_or(stamp.sequence, Written::next_sequence);
@@ -116,13 +116,13 @@ impl Producers {
     }
 
     /// Works as [`judge`](Producers::judge) for a lane of an identity, which may skip the numbers of batches that have failed.
-    pub(crate) fn judge_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
+    pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
         if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
             return repeats;
         }
         let first = stamp.producer.value() / LANES * LANES;
-        let lanes = self.of.range(ProducerId::new(first)..=ProducerId::new(first + (LANES - 1)));
-        match lanes.filter_map(|(_, written)| written.back()).map(Written::next_sequence).max() {
+        let slots = self.by_producer.range(ProducerId::new(first)..=ProducerId::new(first + (LANES - 1)));
+        match slots.filter_map(|(_, written)| written.back()).map(Written::next_sequence).max() {
             Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,
         }
@@ -130,7 +130,8 @@ impl Producers {
 
     /// Returns the remembered batches that lie within some offsets, in the order of the log.
     pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
-        let producers = self.last.range(offsets.start..).filter_map(|(_, id)| Some((id, self.of.get(id)?)));
+        let producers =
+            self.last.range(offsets.start..).filter_map(|(_, id)| Some((id, self.by_producer.get(id)?)));
         let mut all: Vec<(ProducerId, Written)> = producers
             .flat_map(|(id, all)| all.iter().map(|written| (*id, *written)))
             .filter(|(_, written)| offsets.start <= written.first && written.end() <= offsets.end)
@@ -141,7 +142,7 @@ impl Producers {
 
     /// Returns whether the log contains the batch with this stamp, or a later one of its producer.
     pub(crate) fn contains(&self, stamp: Stamp) -> bool {
-        self.of
+        self.by_producer
             .get(&stamp.producer)
             .and_then(VecDeque::back)
             .is_some_and(|last| stamp.sequence <= last.sequence)
@@ -156,7 +157,7 @@ impl Producers {
 
     /// Adds a batch as [`note`](Producers::note) does, but without its records.
     pub fn add(&mut self, stamp: Stamp, first: Offset, count: u32, committed: Offset) {
-        let written = self.of.entry(stamp.producer).or_default();
+        let written = self.by_producer.entry(stamp.producer).or_default();
         if let Some(before) = written.back() {
             self.last.remove(&before.first);
         }
@@ -165,16 +166,16 @@ impl Producers {
             written.pop_front();
         }
         self.last.insert(first, stamp.producer);
-        if self.of.len() > PRODUCERS_MAX
+        if self.by_producer.len() > PRODUCERS_MAX
             && let Some((_, producer)) = self.last.pop_first()
         {
-            self.of.remove(&producer);
+            self.by_producer.remove(&producer);
         }
     }
 
     /// Forgets all but the last few batches of a producer, and those that a truncation can make its last.
     pub(crate) fn keep_recent(&mut self, producer: ProducerId, committed: Offset) {
-        if let Some(written) = self.of.get_mut(&producer) {
+        if let Some(written) = self.by_producer.get_mut(&producer) {
             forget_old(written, committed);
         }
     }
@@ -182,7 +183,7 @@ impl Producers {
     /// Applies [`keep_recent`](Producers::keep_recent) to the producers that the commit of these offsets can affect.
     pub(crate) fn commit(&mut self, offsets: Range<Offset>) {
         for (_, producer) in self.last.range(offsets.start..) {
-            if let Some(written) = self.of.get_mut(producer) {
+            if let Some(written) = self.by_producer.get_mut(producer) {
                 forget_old(written, offsets.end);
             }
         }
@@ -191,7 +192,7 @@ impl Producers {
     /// Adds the batches of a later part of the log.
     pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
         for (producer, all) in
-            later.last.values().filter_map(|producer| Some((producer, later.of.get(producer)?)))
+            later.last.values().filter_map(|producer| Some((producer, later.by_producer.get(producer)?)))
         {
             for Written { sequence, first, count } in all.iter().copied() {
                 self.add(Stamp { producer: *producer, sequence }, first, count, committed);
@@ -202,9 +203,9 @@ impl Producers {
     /// Forgets the producers that have no record from `start` on.
     pub(crate) fn trim(&mut self, start: Offset) {
         while let Some((_, oldest)) = self.last.first_key_value()
-            && self.of.get(oldest).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
+            && self.by_producer.get(oldest).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
         {
-            self.of.remove(oldest);
+            self.by_producer.remove(oldest);
             self.last.pop_first();
         }
     }
@@ -215,11 +216,11 @@ impl Producers {
         // The last batch that begins before the end may reach beyond it.
         changed.extend(self.last.pop_last().map(|(_, producer)| producer));
         for producer in changed {
-            let Some(written) = self.of.get_mut(&producer) else { continue };
+            let Some(written) = self.by_producer.get_mut(&producer) else { continue };
             written.retain(|batch| batch.end() <= end);
             match written.back() {
                 Some(last) => drop(self.last.insert(last.first, producer)),
-                None => drop(self.of.remove(&producer)),
+                None => drop(self.by_producer.remove(&producer)),
             }
         }
     }
@@ -279,13 +280,13 @@ mod tests {
     fn batch_of_any_lane_fences_the_lower_numbers_of_its_identity() {
         let mut producers = Producers::default();
         producers.add(stamp(64, 0), offset(0), 3, offset(0));
-        assert_eq!(producers.judge_fencing(stamp(65, 3), 2), Sequel::Next);
-        assert_eq!(producers.judge_fencing(stamp(64, 5), 1), Sequel::Next, "it may skip a failed batch");
+        assert_eq!(producers.check_with_fencing(stamp(65, 3), 2), Sequel::Next);
+        assert_eq!(producers.check_with_fencing(stamp(64, 5), 1), Sequel::Next, "it may skip a failed batch");
         producers.add(stamp(95, 5), offset(3), 1, offset(3));
-        assert_eq!(producers.judge_fencing(stamp(65, 3), 2), Sequel::Gap { expected: 6 });
-        assert_matches!(producers.judge_fencing(stamp(64, 0), 3), Sequel::Repeats(_));
+        assert_eq!(producers.check_with_fencing(stamp(65, 3), 2), Sequel::Gap { expected: 6 });
+        assert_matches!(producers.check_with_fencing(stamp(64, 0), 3), Sequel::Repeats(_));
         for other in [63, 96] {
-            assert_eq!(producers.judge_fencing(stamp(other, 3), 2), Sequel::Next);
+            assert_eq!(producers.check_with_fencing(stamp(other, 3), 2), Sequel::Next);
         }
     }
 
@@ -316,8 +317,8 @@ mod tests {
             producers.add(stamp(number, 0), offset(number), 1, offset(number));
             producers.add(stamp(7, number + 1), offset(10_000 + number), 1, offset(0));
         }
-        assert!(producers.of.len() <= PRODUCERS_MAX);
-        assert_eq!(producers.of.len(), producers.last.len());
+        assert!(producers.by_producer.len() <= PRODUCERS_MAX);
+        assert_eq!(producers.by_producer.len(), producers.last.len());
         assert_eq!(producers.judge(stamp(0, 9), 1), Sequel::Next);
         assert_matches!(producers.judge(stamp(4999, 0), 1), Sequel::Repeats(_));
         assert_matches!(producers.judge(stamp(7, 5000), 1), Sequel::Repeats(_));

@@ -93,8 +93,8 @@ impl World {
     /// A replica of `node` with records of these epochs on its disk.
     fn replica(&self, node: u64, records: &[u64]) -> Replica {
         let mut epochs = Epochs::default();
-        for (epoch, place) in records.iter().zip(0..) {
-            epochs.begin(LeaderEpoch::new(*epoch), offset(place));
+        for (epoch, position) in records.iter().zip(0..) {
+            epochs.begin(LeaderEpoch::new(*epoch), offset(position));
         }
         let end = offset(to_u64(records.len()));
         let stored = Stored { log: Extent::stored(offset(0), end), epochs, high_watermark: offset(0) };
@@ -102,11 +102,11 @@ impl World {
         Replica::start(own, self.partition, Settings::default(), stored, self.view(), at(0))
     }
 
-    fn fetch(&self, node: u64, leader_epoch: u64, place: u64, last_epoch: Option<u64>) -> Fetch {
+    fn fetch(&self, node: u64, leader_epoch: u64, position: u64, last_epoch: Option<u64>) -> Fetch {
         let last_epoch = last_epoch.map(LeaderEpoch::new);
         let leader_epoch = LeaderEpoch::new(leader_epoch);
         let knows = Default::default();
-        Fetch { session: self.session(node), leader_epoch, at: offset(place), last_epoch, knows }
+        Fetch { session: self.session(node), leader_epoch, at: offset(position), last_epoch, knows }
     }
 }
 
@@ -288,7 +288,7 @@ fn lagging_follower_leaves_isr_only_after_chance_to_fetch() {
 
 #[test]
 fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
-    for (led_for, patience) in [(1_000, 4_000), (4_900, 2_500)] {
+    for (led_for, timeout) in [(1_000, 4_000), (4_900, 2_500)] {
         let mut world = World::new();
         let mut replica = world.replica(1, &[]);
         replica.serve(at(0), id(2), world.fetch(2, 1, 0, None));
@@ -296,7 +296,7 @@ fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
             world.elect(leader);
             replica.observe(at(now), world.view());
         }
-        assert_eq!(replica.deadline(), Some(at(20_000 + patience)));
+        assert_eq!(replica.deadline(), Some(at(20_000 + timeout)));
 
         let mut recovered = replica.clone();
         produce(&mut recovered, 1, Acks::Leader);
@@ -306,7 +306,7 @@ fn elections_do_not_keep_a_follower_that_never_fetches_in_the_isr() {
         recovered.handle_timeout(at(29_999));
         assert_eq!(proposals(&mut recovered), [], "a follower that fetches has the whole time");
 
-        replica.handle_timeout(at(20_000 + patience));
+        replica.handle_timeout(at(20_000 + timeout));
         assert_eq!(proposals(&mut replica).iter().map(members).collect::<Vec<_>>(), [[1, 2]]);
     }
 }
@@ -398,7 +398,7 @@ fn logs_are_compared_by_epochs() {
         world.elect(node);
     }
     let mut leader = world.replica(1, &[1, 1, 3]);
-    let mut ask = |place, last| leader.serve(at(1), id(2), world.fetch(2, 3, place, last)).answer;
+    let mut ask = |position, last| leader.serve(at(1), id(2), world.fetch(2, 3, position, last)).answer;
     let diverges = |epoch, end| Answer::Diverges { epoch: LeaderEpoch::new(epoch), end: offset(end) };
     assert_eq!(ask(4, Some(1)), diverges(1, 2), "more of epoch 1 than the leader has");
     assert_eq!(ask(3, Some(2)), diverges(1, 2), "an epoch that the leader does not have");

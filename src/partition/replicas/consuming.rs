@@ -21,7 +21,7 @@ use crate::partition::replica::io::{Acks, Batch, OffsetError};
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Factor by which more reads may wait in exchanges than as requests of their own. They take far less memory.
-const QUESTIONS_PER_REQUEST: usize = 32;
+const EXCHANGE_LIMIT_FACTOR: usize = 32;
 
 impl Replicas {
     /// Lets a consumer wait, unless its request cannot succeed.
@@ -31,23 +31,27 @@ impl Replicas {
         id: PartitionId,
         request: RequestId,
         consume: Consume,
-        wants: WaitCondition,
+        condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
-        let (waiting, most) = match self.mailboxes.asked(request) {
-            Some(_) => (self.patience.len(), self.settings.waiting_max.saturating_mul(QUESTIONS_PER_REQUEST)),
-            None => {
-                (self.patience.len().saturating_sub(self.mailboxes.questions()), self.settings.waiting_max)
-            }
+        let (waiting, limit) = match self.mailboxes.origin(request) {
+            Some(_) => (
+                self.consumer_deadlines.len(),
+                self.settings.waiting_max.saturating_mul(EXCHANGE_LIMIT_FACTOR),
+            ),
+            None => (
+                self.consumer_deadlines.len().saturating_sub(self.mailboxes.pending_count()),
+                self.settings.waiting_max,
+            ),
         };
-        if waiting + self.reads.len() >= most {
+        if waiting + self.reads.len() >= limit {
             return Err(PartitionRequestError::Busy);
         }
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        let consumer = Consumer { consume, wants, until, reading: None, is_queued: false, read_to: None };
+        let consumer = Consumer { consume, condition, until, reading: None, is_queued: false, read_to: None };
         hosted.check(&consumer)?;
         hosted.consumers.insert(request, consumer);
-        self.patience.insert((until, (request, id)));
+        self.consumer_deadlines.insert((until, (request, id)));
         self.touched.insert(id);
         Ok(())
     }
@@ -64,28 +68,28 @@ impl Replicas {
         &mut self,
         id: PartitionId,
         request: RequestId,
-        is_its_turn: bool,
+        is_admitted: bool,
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
-        consumer.is_queued &= !is_its_turn;
+        consumer.is_queued &= !is_admitted;
         let consumer = *consumer;
         let end = hosted.replica.high_watermark();
-        let Consumer { consume: Consume { from, bytes, .. }, wants, reading, read_to, is_queued, .. } =
+        let Consumer { consume: Consume { from, bytes, .. }, condition, reading, read_to, is_queued, .. } =
             consumer;
         let checked = hosted.check(&consumer);
         if checked.is_err() || self.mailboxes.is_orphan(request) {
             self.complete_consumer(id, request, Err(checked.err().unwrap_or(PartitionRequestError::Busy)));
             return 0;
         }
-        let until = match wants {
+        let until = match condition {
             WaitCondition::Deletion(start) => {
                 self.delete_before(id, request, start);
                 return 0;
             }
             _ if from >= end || reading.is_some() || is_queued || read_to == Some(end) => return 0,
             WaitCondition::Epoch => {
-                let batches = Vec::from_iter(hosted.head_at(from));
+                let batches = Vec::from_iter(hosted.header_at(from));
                 self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
                 return 0;
             }
@@ -93,9 +97,9 @@ impl Replicas {
             WaitCondition::Boundary(_) => end,
         };
         let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
-        if is_its_turn {
+        if is_admitted {
             bytes = bytes.min(self.mailboxes.turn_bytes(request));
-        } else if let WaitCondition::Records(backlog) = wants
+        } else if let WaitCondition::Records(backlog) = condition
             && self.mailboxes.queue(request, hosted.estimate(from..until, bytes), backlog.is_some())
         {
             hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
@@ -115,7 +119,7 @@ impl Replicas {
     }
 
     /// Handles the batches that were read from the disk for a consumer.
-    pub(super) fn take_read(&mut self, id: PartitionId, request: RequestId, batches: Vec<Batch>) {
+    pub(super) fn on_consumer_read(&mut self, id: PartitionId, request: RequestId, batches: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let consumer = hosted.consumers.get_mut(&request).expect("the consumer waits");
         if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
@@ -130,7 +134,8 @@ impl Replicas {
     pub(super) fn fail_read(&mut self, id: PartitionId, request: RequestId) {
         let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request));
         // If the damage begins at the offset of a deletion, the batch before it shows that.
-        if let Some(consumer) = consumer.filter(|it| it.wants == WaitCondition::Boundary(it.consume.from)) {
+        if let Some(consumer) = consumer.filter(|it| it.condition == WaitCondition::Boundary(it.consume.from))
+        {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
             self.touched.insert(id);
         } else {
@@ -146,13 +151,13 @@ impl Replicas {
         // sent.
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first) = batches.first() else { return };
-        if let WaitCondition::Boundary(offset) = consumer.wants {
-            consumer.wants =
+        if let WaitCondition::Boundary(offset) = consumer.condition {
+            consumer.condition =
                 WaitCondition::Deletion(if first.end() == offset { offset } else { first.first });
             self.touched.insert(id);
             return;
         }
-        if let WaitCondition::Records(Some(until)) = consumer.wants {
+        if let WaitCondition::Records(Some(until)) = consumer.condition {
             batches.retain(|batch| batch.end() <= until);
         }
         self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark }));
@@ -167,29 +172,29 @@ impl Replicas {
     ) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let consumer = hosted.consumers.remove(&request).expect("the consumer waits");
-        self.patience.remove(&(consumer.until, (request, id)));
+        self.consumer_deadlines.remove(&(consumer.until, (request, id)));
         self.reply(request, answer);
     }
 
-    /// Sends an empty answer to at most `most` consumers whose waiting time is over. A consumer for which there are records
+    /// Sends an empty answer to at most `limit` consumers whose waiting time is over. A consumer for which there are records
     /// keeps waiting.
-    pub(super) fn expire_consumers(&mut self, now: Instant, most: usize) {
-        for _ in 0..most {
-            let Some((_, (request, id))) = self.patience.pop_first_if_due(now) else { return };
+    pub(super) fn expire_consumers(&mut self, now: Instant, limit: usize) {
+        for _ in 0..limit {
+            let Some((_, (request, id))) = self.consumer_deadlines.pop_first_if_due(now) else { return };
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
-            let answer = match consumer.wants {
+            let answer = match consumer.condition {
                 WaitCondition::Boundary(_) => Err(PartitionRequestError::NotAvailable),
                 WaitCondition::Deletion(_) => {
-                    let short = hosted.replica.may_produce(Acks::All).err();
-                    Err(short.map_or(PartitionRequestError::TimedOut, PartitionRequestError::from))
+                    let isr_error = hosted.replica.may_produce(Acks::All).err();
+                    Err(isr_error.map_or(PartitionRequestError::TimedOut, PartitionRequestError::from))
                 }
                 _ if (consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark))
                     && !self.mailboxes.is_orphan(request) =>
                 {
                     consumer.until = now + WAIT_MAX;
-                    self.patience.insert((consumer.until, (request, id)));
+                    self.consumer_deadlines.insert((consumer.until, (request, id)));
                     self.touched.insert(id);
                     continue;
                 }
@@ -213,7 +218,7 @@ impl Replicas {
         let leader = record.leader.filter(|leader| *leader != self.own);
         let epoch = record.leader_epoch;
         for (request, consumer) in core::mem::take(&mut hosted.consumers) {
-            self.patience.remove(&(consumer.until, (request, id)));
+            self.consumer_deadlines.remove(&(consumer.until, (request, id)));
             self.reply(request, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
         }
     }
@@ -249,7 +254,7 @@ impl Replicas {
 
 impl Hosted {
     /// Checks that a consumer can read from its offset, now or after the next commit.
-    fn check(&self, Consumer { consume, wants, .. }: &Consumer) -> Result<(), PartitionRequestError> {
+    fn check(&self, Consumer { consume, condition, .. }: &Consumer) -> Result<(), PartitionRequestError> {
         let replica = &self.replica;
         let record = &replica.view().partition;
         let not_leader = |error| offset_error(error, record.leader, record.leader_epoch);
@@ -262,7 +267,7 @@ impl Hosted {
         let is_too_early = consume.from < start;
         // A new leader does not know yet whether there is more, and neither does a follower.
         let is_too_late = consume.from > end && latest.is_ok();
-        match wants {
+        match condition {
             WaitCondition::Deletion(_) => Ok(()),
             // Retention has overtaken the search. A retry finds nothing to delete.
             WaitCondition::Boundary(_) if is_too_early => Err(PartitionRequestError::NotAvailable),
@@ -272,7 +277,7 @@ impl Hosted {
     }
 
     /// Returns a batch without records that has the leader epoch of the record at `first`.
-    fn head_at(&self, first: Offset) -> Option<Batch> {
+    fn header_at(&self, first: Offset) -> Option<Batch> {
         let epoch = self.replica.epochs().of_last_record(first.next())?;
         Some(Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records: Bytes::new() })
     }

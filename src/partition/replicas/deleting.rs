@@ -38,7 +38,7 @@ impl Replicas {
             latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
         };
         let start = replica.log().start;
-        let wants = if offset <= start || offset == end {
+        let condition = if offset <= start || offset == end {
             WaitCondition::Deletion(offset.max(start))
         } else {
             WaitCondition::Boundary(offset)
@@ -48,7 +48,7 @@ impl Replicas {
             id,
             request,
             Consume { from: offset, bytes: 1, wait: TIMEOUT, from_anybody: false },
-            wants,
+            condition,
         )
     }
 
@@ -57,7 +57,7 @@ impl Replicas {
         let hosted = Hosted::of(&mut self.hosted, id);
         let before = hosted.replica.log().start;
         if hosted.replica.trim(start) > before {
-            return self.carry_out(id);
+            return self.apply_effects(id);
         }
         if before >= start && hosted.replica.has_committed_start(start) {
             self.complete_consumer(id, request, self.offsets_within(id, start..Offset::new(u64::MAX)));
@@ -72,14 +72,14 @@ impl Replicas {
         hosted.chunks.trim(start);
         self.deleted_bytes += before - hosted.chunks.bytes();
         for parked in hosted.parked.values_mut() {
-            parked.is_fresh = true;
+            parked.needs_update = true;
         }
         self.change_tombstones(id, tombstones);
         self.change(id, What::Trim(start));
     }
 
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
-    pub(super) fn take_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
+    pub(super) fn adopt_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let log = hosted.replica.log();
         let mut end = Offset::default();

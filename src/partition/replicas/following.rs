@@ -31,10 +31,10 @@ impl Replicas {
             }
         }
         let hosted = Hosted::of(&mut self.hosted, id);
-        if hosted.asked.is_some_and(|asked| (asked.leader, asked.fetch) == (leader, fetch)) {
+        if hosted.sent_fetch.is_some_and(|sent| (sent.leader, sent.fetch) == (leader, fetch)) {
             return;
         }
-        hosted.asked = Some(SentFetch { leader, fetch, at: now });
+        hosted.sent_fetch = Some(SentFetch { leader, fetch, at: now });
         self.upstreams.begin(now, leader, self.settings.wait_max);
         fetches.entry(leader).or_default().push((id, fetch));
     }
@@ -49,33 +49,34 @@ impl Replicas {
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
     pub(super) fn retry_fetches(&mut self, now: Instant) {
         let wait = self.settings.wait_max;
-        let is_due = |(leader, upstream): (&NodeId, &Upstream)| (upstream.due <= now).then_some(*leader);
+        let is_due =
+            |(leader, upstream): (&NodeId, &Upstream)| (upstream.next_check_at <= now).then_some(*leader);
         let due: BTreeSet<NodeId> = self.upstreams.0.iter().filter_map(is_due).collect();
         if due.is_empty() {
             return;
         }
         self.upstreams.0.retain(|leader, _| !due.contains(leader));
         for (id, hosted) in &mut self.hosted {
-            let Some(asked) = hosted.asked.filter(|asked| due.contains(&asked.leader)) else { continue };
-            self.upstreams.begin(now, asked.leader, wait);
+            let Some(sent) = hosted.sent_fetch.filter(|sent| due.contains(&sent.leader)) else { continue };
+            self.upstreams.begin(now, sent.leader, wait);
             // A recent fetch may still be answered.
-            if asked.at + wait / 2 <= now {
-                hosted.asked = None;
+            if sent.at + wait / 2 <= now {
+                hosted.sent_fetch = None;
                 self.touched.insert(*id);
             }
         }
     }
 
     /// Handles that this follower has to begin at the start of the leader's log.
-    pub(super) fn take_restart(&mut self, from: NodeId, restart: Restart) {
+    pub(super) fn handle_restart(&mut self, from: NodeId, restart: Restart) {
         if self.next_fetch(restart.partition) == Some((from, restart.fetch)) {
-            self.take_delivery(from, restart.delivery());
-            self.take_tombstones(restart.partition, restart.start, restart.deleted);
+            self.handle_delivery(from, restart.delivery());
+            self.adopt_tombstones(restart.partition, restart.start, restart.deleted);
         }
     }
 
     /// Handles the answer of a leader for one partition.
-    pub(super) fn take_delivery(&mut self, from: NodeId, delivery: Delivery) {
+    pub(super) fn handle_delivery(&mut self, from: NodeId, delivery: Delivery) {
         let Delivery { partition: id, mut fetched, records } = delivery;
         // The answer is valid also while its fetch is about to be repeated.
         let mut awaited = self.next_fetch(id);
@@ -84,10 +85,10 @@ impl Replicas {
             awaited = self.replica(id).and_then(Replica::awaited);
             fetched.fetch.knows = awaited.map_or(fetched.fetch.knows, |(_, fetch)| fetch.knows);
         }
-        let is_asked = awaited == Some((from, fetched.fetch));
-        let lacks_room = !records.is_empty() && self.usage.is_at_limit();
+        let is_awaited = awaited == Some((from, fetched.fetch));
+        let is_out_of_space = !records.is_empty() && self.usage.is_at_limit();
         // Records that are damaged or have no room are not written. They are fetched again.
-        if !is_asked || lacks_room || !records.iter().all(|batch| records::is_sound(&batch.records)) {
+        if !is_awaited || is_out_of_space || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;
         }
         let hosted = Hosted::of(&mut self.hosted, id);
@@ -96,18 +97,18 @@ impl Replicas {
             if let Answer::OutOfRange { start } = fetched.answer {
                 hosted.replica.handle_leader_start(start);
             }
-            return self.carry_out(id);
+            return self.apply_effects(id);
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
         let has_records = !records.is_empty();
         let end = hosted.replica.log().end;
-        let is_answer = hosted.replica.fetched(&fetched, records);
+        let is_accepted = hosted.replica.fetched(&fetched, records);
         // Records that do not continue the log are useless.
         let is_useless = is_refused || (has_records && hosted.replica.log().end == end);
-        if is_answer && !is_useless {
+        if is_accepted && !is_useless {
             // Otherwise the fetch is repeated after the waiting time, or when the metadata changes.
-            hosted.asked = None;
+            hosted.sent_fetch = None;
         }
-        self.carry_out(id);
+        self.apply_effects(id);
     }
 }

@@ -23,7 +23,7 @@ use crate::partition::retention::Chunks;
 pub(super) struct Hosted {
     pub(super) replica: Replica,
     /// Distinguishes this replica from earlier and later ones of the same partition.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) tail: Tail,
     pub(super) producers: Producers,
     pub(super) tombstones: Tombstones,
@@ -37,7 +37,7 @@ pub(super) struct Hosted {
     /// Consumers that wait for new records, in the order of their requests.
     pub(super) consumers: SortedMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
-    pub(super) asked: Option<SentFetch>,
+    pub(super) sent_fetch: Option<SentFetch>,
     pub(super) timer: Option<Instant>,
 }
 
@@ -50,19 +50,19 @@ pub(super) struct SentFetch {
 }
 
 impl Hosted {
-    pub(super) fn new(replica: Replica, life: u64, stored: Stored, tombstones: Tombstones) -> Hosted {
+    pub(super) fn new(replica: Replica, incarnation: u64, stored: Stored, tombstones: Tombstones) -> Hosted {
         Hosted {
             checkpoint: replica.high_watermark(),
             marked: replica.mark(),
             replica,
-            life,
+            incarnation,
             tail: Tail::default(),
             producers: stored.producers,
             tombstones,
             chunks: stored.chunks,
             parked: SortedMap::new(),
             consumers: SortedMap::new(),
-            asked: None,
+            sent_fetch: None,
             timer: None,
         }
     }
@@ -75,11 +75,11 @@ impl Hosted {
     /// Lets a fetch wait for records. It keeps the turn of the follower's previous one, and a disk read at the same offset.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
         let before = self.parked.remove(&follower);
-        let is_fresh = before.as_ref().is_some_and(|before| before.fetch == fetch)
+        let needs_update = before.as_ref().is_some_and(|before| before.fetch == fetch)
             || fetch.knows.1 < self.replica.log().start;
         let is_queued = before.as_ref().is_some_and(|before| before.is_queued);
         let same = before.filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch);
-        let parked = Parked { fetch, is_fresh, is_queued, ..same.unwrap_or_else(|| Parked::new(fetch)) };
+        let parked = Parked { fetch, needs_update, is_queued, ..same.unwrap_or_else(|| Parked::new(fetch)) };
         self.parked.insert(follower, parked);
     }
 
@@ -89,11 +89,11 @@ impl Hosted {
         self.parked.range(later).next().map(|(node, _)| *node)
     }
 
-    /// Estimates the bytes of the records at some offsets, up to `most`.
-    pub(super) fn estimate(&self, offsets: Range<Offset>, most: usize) -> usize {
+    /// Estimates the bytes of the records at some offsets, up to `limit`.
+    pub(super) fn estimate(&self, offsets: Range<Offset>, limit: usize) -> usize {
         let log = self.replica.log();
         let each = self.chunks.bytes().div_ceil((log.end.value() - log.start.value()).max(1));
-        to_usize(each.saturating_mul(offsets.end.value().saturating_sub(offsets.start.value()))).min(most)
+        to_usize(each.saturating_mul(offsets.end.value().saturating_sub(offsets.start.value()))).min(limit)
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -140,7 +140,7 @@ impl Hosted {
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
     /// Whether the follower has repeated this fetch, or lacks a deletion, since it was last processed.
-    pub(super) is_fresh: bool,
+    pub(super) needs_update: bool,
     /// Whether it waits for its turn in the follower's window.
     pub(super) is_queued: bool,
     /// Disk read in progress for it.
@@ -151,7 +151,7 @@ pub(super) struct Parked {
 
 impl Parked {
     pub(super) fn new(fetch: Fetch) -> Parked {
-        Parked { fetch, is_fresh: false, is_queued: false, reading: None, gathered: Vec::new() }
+        Parked { fetch, needs_update: false, is_queued: false, reading: None, gathered: Vec::new() }
     }
 }
 
@@ -159,7 +159,7 @@ impl Parked {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Consumer {
     pub(super) consume: Consume,
-    pub(super) wants: WaitCondition,
+    pub(super) condition: WaitCondition,
     pub(super) until: Instant,
     pub(super) reading: Option<ReadId>,
     /// Whether it waits for a grant of its session.
@@ -188,12 +188,12 @@ pub(super) struct PendingRead {
     pub(super) from: Offset,
     /// Offset from which the disk may have records that were truncated.
     pub(super) disk_end: Offset,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) truncations: u64,
     pub(super) reader: Reader,
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
     pub(super) reserved: usize,
-    pub(super) asked: Option<RequestOrigin>,
+    pub(super) origin: Option<RequestOrigin>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -30,7 +30,7 @@ type Tagged = (u64, PartitionId, Result<Answer, PartitionRequestError>);
 /// The mailboxes of all sessions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Mailboxes {
-    of: SortedMap<u64, Mailbox>,
+    by_session: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
     questions: SortedMap<RequestId, RequestOrigin>,
     /// Last number of a mailbox or a question.
@@ -56,7 +56,7 @@ struct Mailbox {
     open: usize,
     urgent: usize,
     /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
-    piece: usize,
+    last_grant: usize,
     timer: Instant,
 }
 
@@ -99,10 +99,10 @@ impl Mailbox {
         is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
     }
 
-    fn take(&mut self, most: usize) -> Vec<Tagged> {
+    fn take(&mut self, limit: usize) -> Vec<Tagged> {
         let mut answers = Vec::new();
         let mut bytes = 0;
-        while bytes < most
+        while bytes < limit
             && answers.len() < questions_max()
             && let Some((tag, partition, answer)) = self.ready.pop_front()
         {
@@ -115,47 +115,48 @@ impl Mailbox {
 }
 
 impl Mailboxes {
-    /// Queues an exchange without its questions, and returns whether there is room for it. `most` limits the sessions.
+    /// Queues an exchange without its questions, and returns whether there is room for it. `limit` limits the sessions.
     pub(super) fn admit(
         &mut self,
         now: Instant,
         own: Option<NodeEpoch>,
-        most: usize,
+        limit: usize,
         request: RequestId,
         exchange: &Exchange,
     ) -> bool {
         let count = exchange.questions.len();
-        let has_room = match self.of.get(&exchange.session) {
+        let has_capacity = match self.by_session.get(&exchange.session) {
             Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
             // Sessions of consumers cannot take the room of producers.
             None if exchange.questions.iter().any(|(_, it)| it.question.is_of_producer()) => {
-                self.make_room(most.saturating_mul(2))
+                self.make_space(limit.saturating_mul(2))
             }
-            None => self.make_room(most),
+            None => self.make_space(limit),
         };
-        if !has_room || count > questions_max() {
+        if !has_capacity || count > questions_max() {
             return false;
         }
         self.last += 1;
         let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
         let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::PIECES);
         let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
-        let mailbox = self.of.entry(exchange.session).or_insert_with(new);
-        mailbox.piece = bytes;
+        let mailbox = self.by_session.entry(exchange.session).or_insert_with(new);
+        mailbox.last_grant = bytes;
         mailbox.polls.push_back(poll);
         self.changed.insert(exchange.session);
         true
     }
 
-    /// Drops an empty mailbox if there are `most`. Returns whether there is room for another one.
-    fn make_room(&mut self, most: usize) -> bool {
-        if self.of.len() < most {
+    /// Drops an empty mailbox if there are `limit`. Returns whether there is room for another one.
+    fn make_space(&mut self, limit: usize) -> bool {
+        if self.by_session.len() < limit {
             return true;
         }
         let is_empty = |it: &Mailbox| it.polls.is_empty() && it.ready.is_empty() && it.open == 0;
-        let idle = self.timers.last().filter(|(_, session)| self.of.get(session).is_some_and(is_empty));
+        let idle =
+            self.timers.last().filter(|(_, session)| self.by_session.get(session).is_some_and(is_empty));
         let Some((_, session)) = idle else { return false };
-        self.of.remove(session);
+        self.by_session.remove(session);
         self.timers.pop_last();
         true
     }
@@ -163,7 +164,7 @@ impl Mailboxes {
     /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
     pub(super) fn open(&mut self, session: u64, tag: u64, addressed: &Addressed) -> RequestId {
         let Addressed { partition, question, .. } = addressed;
-        let mailbox = self.of.get_mut(&session).expect("its exchange was admitted");
+        let mailbox = self.by_session.get_mut(&session).expect("its exchange was admitted");
         let is_urgent = question.is_urgent();
         mailbox.open += 1;
         mailbox.urgent += usize::from(is_urgent);
@@ -181,14 +182,15 @@ impl Mailboxes {
     }
 
     /// Returns the origin of a request, if it is a question of an exchange.
-    pub(super) fn asked(&self, request: RequestId) -> Option<RequestOrigin> {
+    pub(super) fn origin(&self, request: RequestId) -> Option<RequestOrigin> {
         self.questions.get(&request).copied()
     }
 
     /// Returns the mailbox of a question, unless it was dropped, and notes that it changes.
-    fn change(&mut self, asked: RequestOrigin) -> Option<&mut Mailbox> {
-        let mailbox = self.of.get_mut(&asked.session).filter(|mailbox| mailbox.id.1 == asked.mailbox)?;
-        self.changed.insert(asked.session);
+    fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
+        let mailbox =
+            self.by_session.get_mut(&origin.session).filter(|mailbox| mailbox.id.1 == origin.mailbox)?;
+        self.changed.insert(origin.session);
         Some(mailbox)
     }
 
@@ -198,56 +200,56 @@ impl Mailboxes {
         request: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) -> Option<Result<Answer, PartitionRequestError>> {
-        let Some(asked) = self.questions.remove(&request) else { return Some(answer) };
-        let mailbox = self.change(asked)?;
+        let Some(origin) = self.questions.remove(&request) else { return Some(answer) };
+        let mailbox = self.mailbox_mut(origin)?;
         mailbox.open -= 1;
-        mailbox.urgent -= usize::from(asked.is_urgent);
-        for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == asked.carrier) {
+        mailbox.urgent -= usize::from(origin.is_urgent);
+        for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == origin.carrier) {
             poll.batches -= 1;
         }
         let bytes = bytes_of(&answer);
-        mailbox.queued.charge(asked.partition, bytes.saturating_sub(asked.expected));
-        mailbox.queued.refund(asked.partition, asked.expected.saturating_sub(bytes));
+        mailbox.queued.charge(origin.partition, bytes.saturating_sub(origin.expected));
+        mailbox.queued.refund(origin.partition, origin.expected.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
-        mailbox.ready.push_back((asked.tag, asked.partition, answer));
+        mailbox.ready.push_back((origin.tag, origin.partition, answer));
         None
     }
 
     /// Returns whether a question's mailbox was dropped.
     pub(super) fn is_orphan(&self, request: RequestId) -> bool {
-        let is_gone = |asked: RequestOrigin| {
-            self.of.get(&asked.session).is_none_or(|mailbox| mailbox.id.1 != asked.mailbox)
+        let is_gone = |origin: RequestOrigin| {
+            self.by_session.get(&origin.session).is_none_or(|mailbox| mailbox.id.1 != origin.mailbox)
         };
-        self.asked(request).is_some_and(is_gone)
+        self.origin(request).is_some_and(is_gone)
     }
 
     /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
     pub(super) fn queue(&mut self, request: RequestId, bytes: usize, has_backlog: bool) -> bool {
-        let Some(asked) = self.asked(request) else { return false };
+        let Some(origin) = self.origin(request) else { return false };
         let must_wait = |mailbox: &&mut Mailbox| !mailbox.has_grant() || !mailbox.queued.is_empty();
-        let Some(mailbox) = self.change(asked).filter(must_wait) else { return false };
-        let expected = bytes.min(mailbox.piece);
-        mailbox.queued.push_as(asked.partition, expected, (asked.partition, request), !has_backlog);
-        self.questions.insert(request, RequestOrigin { expected, ..asked });
+        let Some(mailbox) = self.mailbox_mut(origin).filter(must_wait) else { return false };
+        let expected = bytes.min(mailbox.last_grant);
+        mailbox.queued.push_as(origin.partition, expected, (origin.partition, request), !has_backlog);
+        self.questions.insert(request, RequestOrigin { expected, ..origin });
         true
     }
 
     /// Returns the maximum size of a read that has waited in the queue.
     pub(super) fn turn_bytes(&self, request: RequestId) -> usize {
-        let mailbox = self.asked(request).and_then(|asked| self.of.get(&asked.session));
-        mailbox.map_or(usize::MAX, |mailbox| mailbox.piece)
+        let mailbox = self.origin(request).and_then(|origin| self.by_session.get(&origin.session));
+        mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant)
     }
 
     /// Counts the bytes of a disk read against the grant of its session.
-    pub(super) fn reserve(&mut self, asked: RequestOrigin, bytes: usize) {
-        if let Some(mailbox) = self.change(asked) {
+    pub(super) fn reserve(&mut self, origin: RequestOrigin, bytes: usize) {
+        if let Some(mailbox) = self.mailbox_mut(origin) {
             mailbox.reserved += bytes;
         }
     }
 
     /// Undoes [`reserve`](Self::reserve).
-    pub(super) fn release(&mut self, asked: RequestOrigin, bytes: usize) {
-        if let Some(mailbox) = self.change(asked) {
+    pub(super) fn release(&mut self, origin: RequestOrigin, bytes: usize) {
+        if let Some(mailbox) = self.mailbox_mut(origin) {
             mailbox.reserved -= bytes;
         }
     }
@@ -255,7 +257,7 @@ impl Mailboxes {
     /// Sends the replies that are due, and returns the next queued read that has a grant.
     pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed.first().copied() {
-            if let Some(mailbox) = self.of.get_mut(&session) {
+            if let Some(mailbox) = self.by_session.get_mut(&session) {
                 if mailbox.has_grant()
                     && mailbox.ready.len() < questions_max()
                     && let Some(next) = mailbox.queued.pop()
@@ -285,8 +287,8 @@ impl Mailboxes {
     /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         while let Some((_, session)) = self.timers.pop_first_if_due(now) {
-            if self.of.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
-                self.of.remove(&session);
+            if self.by_session.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
+                self.by_session.remove(&session);
             } else {
                 self.changed.insert(session);
             }
@@ -299,7 +301,7 @@ impl Mailboxes {
 
     /// Replies to all exchanges with the answers that are ready.
     pub(super) fn abandon(&mut self) {
-        for mut mailbox in core::mem::take(&mut self.of).into_values() {
+        for mut mailbox in core::mem::take(&mut self.by_session).into_values() {
             while let Some(poll) = mailbox.polls.pop_front() {
                 self.replies.push_back((poll.request, mailbox.id, mailbox.take(poll.bytes)));
             }
@@ -313,7 +315,7 @@ impl Mailboxes {
     }
 
     /// Returns the number of questions without an answer.
-    pub(super) fn questions(&self) -> usize {
+    pub(super) fn pending_count(&self) -> usize {
         self.questions.len()
     }
 }
@@ -380,10 +382,10 @@ mod tests {
         let question =
             Addressed { partition, epoch, question: Question::Plain(PartitionRequest::Consume(consume)) };
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));
-        let asked = mailboxes.asked(first).unwrap();
-        mailboxes.reserve(asked, 1000);
+        let origin = mailboxes.origin(first).unwrap();
+        mailboxes.reserve(origin, 1000);
         assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 0));
-        mailboxes.release(asked, 1000);
+        mailboxes.release(origin, 1000);
         assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 2));
     }
 
@@ -392,14 +394,14 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
         let request = mailboxes.open(7, 0, &question());
-        let asked = mailboxes.asked(request).unwrap();
-        mailboxes.reserve(asked, 1000);
+        let origin = mailboxes.origin(request).unwrap();
+        mailboxes.reserve(origin, 1000);
         mailboxes.abandon();
         assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed()), (None, false));
         assert!(admits(&mut mailboxes, 7, 0));
         for change in [Mailboxes::release, Mailboxes::reserve] {
-            change(&mut mailboxes, asked, 1000);
-            assert_eq!(mailboxes.of[&7].reserved, 0);
+            change(&mut mailboxes, origin, 1000);
+            assert_eq!(mailboxes.by_session[&7].reserved, 0);
         }
     }
 }

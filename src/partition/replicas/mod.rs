@@ -61,7 +61,7 @@
 //! | `tail` | the in-memory cache of recent records |
 //! | `writing` | the life cycle of write batches |
 //! | `due` | sets of timers |
-//! | `wall` | a wall clock that ignores brief jumps |
+//! | `wall_clock` | a wall clock that ignores brief jumps |
 
 mod arrivals;
 mod consuming;
@@ -82,7 +82,7 @@ mod tombstones;
 pub(crate) mod traffic;
 mod upstreams;
 mod usage;
-mod wall;
+mod wall_clock;
 mod window;
 mod writing;
 
@@ -101,7 +101,7 @@ use self::tombstones::Tombstones;
 use self::traffic::{Action, Traffic};
 use self::upstreams::Upstreams;
 use self::usage::Usage;
-use self::wall::WallClock;
+use self::wall_clock::WallClock;
 use self::window::Windows;
 use super::log::{Change, Read, Stored, What};
 use super::metadata::{Alteration, Metadata, Refusal};
@@ -138,16 +138,16 @@ pub struct Replicas {
     stored: SortedMap<PartitionId, Stored>,
     hosted: SortedMap<PartitionId, Hosted>,
     /// Number of replicas started so far. It tells a replica from a later one of the same partition.
-    lives: u64,
+    last_incarnation: u64,
     /// Partitions that have changed since they were last processed.
     touched: BTreeSet<PartitionId>,
     /// Partition that was processed last.
-    settled: Option<PartitionId>,
+    last_settled: Option<PartitionId>,
     /// Partitions whose log or high watermark has changed since the last batch was closed.
     unwritten: BTreeSet<PartitionId>,
-    /// Bytes of records in the open batch. `written_bytes` are those in the batch that is being written.
+    /// Bytes of records in the open batch. `in_flight_bytes` are those in the batch that is being written.
     open_bytes: usize,
-    written_bytes: usize,
+    in_flight_bytes: usize,
     usage: Usage,
     timers: BTreeSet<(Instant, PartitionId)>,
     upstreams: Upstreams,
@@ -160,15 +160,15 @@ pub struct Replicas {
     /// Partitions that are not fetched, since the disk is full or does not keep up.
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
-    patience: BTreeSet<(Instant, (RequestId, PartitionId))>,
+    consumer_deadlines: BTreeSet<(Instant, (RequestId, PartitionId))>,
     reads: SortedMap<ReadId, PendingRead>,
     /// Reads that wait until the disk has finished others.
-    later_reads: VecDeque<(ReadId, Read)>,
+    queued_reads: VecDeque<(ReadId, Read)>,
     last_read: ReadId,
     tails: Tails,
     wall: Option<WallClock>,
     /// Latest timestamp with which a log of this process has ended.
-    newest: WallSeconds,
+    newest_timestamp: WallSeconds,
     /// Number of waiting producers.
     producers: usize,
     #[serde(skip)]
@@ -184,7 +184,7 @@ impl Replicas {
         // A follower that fetched less often would drop from the ISR although it has everything.
         let wait_max = settings.wait_max.min(settings.replica.lag_max / 4);
         let settings = Settings { wait_max, ..settings };
-        let newest = stored.iter().map(|log| log.chunks.last()).max().unwrap_or_default();
+        let newest_timestamp = stored.iter().map(|log| log.chunks.last()).max().unwrap_or_default();
         Replicas {
             own,
             settings,
@@ -193,12 +193,12 @@ impl Replicas {
             level: 0,
             stored: stored.into_iter().map(|log| (log.partition, log)).collect(),
             hosted: SortedMap::new(),
-            lives: 0,
+            last_incarnation: 0,
             touched: BTreeSet::new(),
-            settled: None,
+            last_settled: None,
             unwritten: BTreeSet::new(),
             open_bytes: 0,
-            written_bytes: 0,
+            in_flight_bytes: 0,
             usage: Usage::default(),
             timers: BTreeSet::new(),
             upstreams: Upstreams::default(),
@@ -207,13 +207,13 @@ impl Replicas {
             is_disk_full: false,
             deleted_bytes: 0,
             postponed: BTreeSet::new(),
-            patience: BTreeSet::new(),
+            consumer_deadlines: BTreeSet::new(),
             reads: SortedMap::new(),
-            later_reads: VecDeque::new(),
+            queued_reads: VecDeque::new(),
             last_read: ReadId::default(),
             tails: Tails::default(),
             wall: None,
-            newest,
+            newest_timestamp,
             producers: 0,
             arrivals: arrivals::Arrivals::default(),
             proposals: Vec::new(),
@@ -266,19 +266,19 @@ impl Replicas {
         let Some(session) = self.session else { return };
         for id in changed {
             match View::of(metadata, *id, &[self.own]) {
-                Some(view) => self.take_view(now, session, *id, view),
+                Some(view) => self.apply_view(now, session, *id, view),
                 None => self.remove(*id),
             }
         }
     }
 
-    fn take_view(&mut self, now: Instant, session: NodeEpoch, id: PartitionId, view: View) {
+    fn apply_view(&mut self, now: Instant, session: NodeEpoch, id: PartitionId, view: View) {
         if let Some(hosted) = self.hosted.get_mut(&id) {
             hosted.replica.observe(now, view);
             let is_leader = hosted.replica.leads().is_some();
             let followers = if is_leader { &hosted.replica.view().partition.replicas[..] } else { &[] };
             self.windows.keep_only(followers, id);
-            return self.carry_out(id);
+            return self.apply_effects(id);
         }
         if !view.partition.replicas.contains(&self.own) {
             return self.remove(id);
@@ -288,11 +288,11 @@ impl Replicas {
             Stored::new(id, start, committed)
         });
         let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
-        self.lives += 1;
+        self.last_incarnation += 1;
         let own = (self.own, session);
         let replica = Replica::start(own, id, self.settings.replica, stored.replica(), view, now);
-        self.hosted.insert(id, Hosted::new(replica, self.lives, stored, tombstones));
-        self.carry_out(id);
+        self.hosted.insert(id, Hosted::new(replica, self.last_incarnation, stored, tombstones));
+        self.apply_effects(id);
     }
 
     /// Removes the replica and the log of a partition that this node no longer holds.
@@ -332,7 +332,7 @@ impl Replicas {
     }
 
     /// Carries out the effects of a replica.
-    fn carry_out(&mut self, id: PartitionId) {
+    fn apply_effects(&mut self, id: PartitionId) {
         effort::spend(10);
         let mut is_removed = false;
         let has_changed = loop {
@@ -349,7 +349,7 @@ impl Replicas {
                     } else {
                         hosted.chunks.push(batch.first, batch.end(), length, batch.time);
                     }
-                    self.newest = self.newest.max(hosted.chunks.last());
+                    self.newest_timestamp = self.newest_timestamp.max(hosted.chunks.last());
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += bytes;
@@ -396,12 +396,12 @@ impl Replicas {
                     self.upstreams.postpone(now, from, &self.settings);
                 }
                 for delivery in deliveries {
-                    self.take_delivery(from, delivery);
+                    self.handle_delivery(from, delivery);
                 }
             }
             Traffic::Probe(probe) => self.send(from, Traffic::Echo(probe)),
             Traffic::Echo(probe) => self.handle_echo(from, probe),
-            Traffic::Restart(restart) => self.take_restart(from, restart),
+            Traffic::Restart(restart) => self.handle_restart(from, restart),
         }
     }
 
@@ -416,7 +416,7 @@ impl Replicas {
         let epoch = alteration.epoch;
         if let Some(hosted) = self.hosted.get_mut(&id) {
             hosted.replica.refused(now, leader_epoch, epoch, refusal);
-            self.carry_out(id);
+            self.apply_effects(id);
         }
     }
 
@@ -426,7 +426,7 @@ impl Replicas {
             let hosted = self.hosted.get_mut(&id).expect("a timer is removed with its replica");
             hosted.timer = None;
             hosted.replica.handle_timeout(now);
-            self.carry_out(id);
+            self.apply_effects(id);
         }
         self.retry_fetches(now);
         self.expire_consumers(now, EXPIRED_AT_ONCE);
@@ -437,8 +437,11 @@ impl Replicas {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let patience = self.patience.first().map(|(at, _)| *at);
-        [timer, patience, self.upstreams.deadline(), self.mailboxes.deadline()].into_iter().flatten().min()
+        let consumer_deadline = self.consumer_deadlines.first().map(|(at, _)| *at);
+        [timer, consumer_deadline, self.upstreams.deadline(), self.mailboxes.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Processes each touched replica, and queues the resulting outputs. Call it before [`poll`](Replicas::poll).
@@ -446,9 +449,9 @@ impl Replicas {
         self.settle_some(now, usize::MAX);
     }
 
-    /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `most` is a number of replicas, and
+    /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `limit` is a number of replicas, and
     /// long records count as additional replicas. Returns how much of it was used.
-    pub(crate) fn settle_some(&mut self, now: Instant, most: usize) -> usize {
+    pub(crate) fn settle_some(&mut self, now: Instant, limit: usize) -> usize {
         if !self.has_touched() && self.proposals.is_empty() {
             return 0;
         }
@@ -456,7 +459,7 @@ impl Replicas {
         let mut fetches = SortedMap::new();
         let mut count = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
-        for (until, takes_touched) in [(most / 2, true), (most, false), (most, true)] {
+        for (until, takes_touched) in [(limit / 2, true), (limit, false), (limit, true)] {
             while count < until {
                 let bytes = if let Some(id) = takes_touched.then(|| self.next_touched()).flatten() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
@@ -481,7 +484,7 @@ impl Replicas {
             let proposals = core::mem::take(&mut self.proposals);
             self.outputs.push_back(Action::Other(Output::Propose(proposals)));
         }
-        count.min(most)
+        count.min(limit)
     }
 
     /// Processes a touched replica, and returns the bytes of the records that it has sent.
@@ -506,11 +509,11 @@ impl Replicas {
     /// Takes the next touched replica, in the order of the ids. So each has its turn, however often others are touched
     /// again.
     fn next_touched(&mut self) -> Option<PartitionId> {
-        let after = self.settled.map_or(Bound::Unbounded, Bound::Excluded);
+        let after = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.touched.range((after, Bound::Unbounded)).next().or_else(|| self.touched.first());
-        self.settled = next.copied();
-        self.touched.remove(&self.settled?);
-        self.settled
+        self.last_settled = next.copied();
+        self.touched.remove(&self.last_settled?);
+        self.last_settled
     }
 
     /// Returns whether [`settle`](Replicas::settle) has work.
@@ -522,8 +525,8 @@ impl Replicas {
     ///
     /// Records expire by their timestamps only after the clock has been steady for [`Settings::retries_within`].
     pub fn note_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
-        let proves_after = self.settings.retries_within;
-        self.wall.get_or_insert_with(|| WallClock::start(now, wall)).note(now, wall, proves_after);
+        let trust_delay = self.settings.retries_within;
+        self.wall.get_or_insert_with(|| WallClock::start(now, wall)).note(now, wall, trust_delay);
         for (id, hosted) in &self.hosted {
             // A log without new writes is not touched by anything else, and its records expire all the same.
             if hosted.replica.view().retention != Retention::default() || hosted.tombstones.is_pending() {
@@ -536,8 +539,8 @@ impl Replicas {
     ///
     /// A new clock that was set back may have been corrected, or may be wrong now. The log would look the same in both cases,
     /// so batches get no timestamp until the clock is trusted.
-    pub(super) fn time_to_stamp(&self, now: Instant) -> Option<WallSeconds> {
-        self.wall.filter(|clock| !clock.is_behind(now, self.newest)).map(|clock| clock.now(now))
+    pub(super) fn append_timestamp(&self, now: Instant) -> Option<WallSeconds> {
+        self.wall.filter(|clock| !clock.is_behind(now, self.newest_timestamp)).map(|clock| clock.now(now))
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See
@@ -545,7 +548,7 @@ impl Replicas {
     fn apply_retention(&mut self, now: Instant, id: PartitionId) {
         let wall = self.wall.filter(WallClock::is_trusted).map(|clock| clock.now(now));
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        hosted.chunks.note_known(now);
+        hosted.chunks.mark_received(now);
         let Hosted { replica, chunks, .. } = hosted;
         let retention = replica.view().retention;
         if replica.leads().is_none() || retention == Retention::default() {
@@ -557,7 +560,7 @@ impl Replicas {
         let Some(start) = chunks.begin(&keep) else { return };
         let before = replica.log().start;
         if replica.trim(start) > before {
-            self.carry_out(id);
+            self.apply_effects(id);
         }
     }
 
@@ -566,7 +569,7 @@ impl Replicas {
         if hosted.replica.deadline().is_some_and(|at| at <= now) {
             // A replica in sync that was silent for long lags as soon as there are new records.
             hosted.replica.handle_timeout(now);
-            return self.carry_out(id);
+            return self.apply_effects(id);
         }
         let deadline = hosted.replica.deadline();
         if hosted.timer == deadline {
@@ -662,7 +665,7 @@ impl Replicas {
         assert_eq!(timers.collect::<BTreeSet<_>>(), self.timers, "a timer for each deadline");
         let waits = |hosted: &Hosted| hosted.consumers.len();
         let consumers: usize = self.hosted.values().map(waits).sum();
-        assert_eq!(consumers, self.patience.len(), "a consumer waits once");
+        assert_eq!(consumers, self.consumer_deadlines.len(), "a consumer waits once");
     }
 }
 

@@ -81,7 +81,7 @@ impl Replicas {
                 self.produce(now, id, request, Some(after), Producers::judge, produce)
             }
             Question::Fencing(after, produce) => {
-                self.produce(now, id, request, after, Producers::judge_fencing, produce)
+                self.produce(now, id, request, after, Producers::check_with_fencing, produce)
             }
             Question::Admits(acks, bytes) => self
                 .admits(id, acks, to_usize(bytes))
@@ -125,16 +125,16 @@ impl Replicas {
         id: PartitionId,
         request: RequestId,
         after: Option<Stamp>,
-        judge: fn(&Producers, Stamp, u32) -> Sequel,
+        check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
         let Produce { acks, timeout, count, stamp, records } = produce;
-        let wall = self.time_to_stamp(now);
+        let wall = self.append_timestamp(now);
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let time = hosted.chunks.stamp(wall);
         let until = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let sequel = stamp.map_or(Sequel::Next, |stamp| judge(&hosted.producers, stamp, count));
+        let sequel = stamp.map_or(Sequel::Next, |stamp| check_sequence(&hosted.producers, stamp, count));
         match sequel {
             // Only a leader knows which batch is missing.
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
@@ -163,7 +163,7 @@ impl Replicas {
             self.producers += 1;
             self.arrivals.begin(request, now);
         }
-        self.carry_out(id);
+        self.apply_effects(id);
         Ok(())
     }
 
@@ -181,11 +181,11 @@ impl Replicas {
         if produce.stamp.is_some() && produce.acks != Acks::All {
             return Err(PartitionRequestError::StampWithoutAll);
         }
-        records::holds(&produce.records, produce.count)?;
+        records::check_count(&produce.records, produce.count)?;
         if self.cluster.is_none() && records::opaque_header(&produce.records).is_some() {
             return Err(records::RecordsError::Count.into());
         }
-        self.check_room(length)
+        self.check_capacity(length)
     }
 
     /// Returns whether a replica knows that it has written this batch, or a later one of its producer.
@@ -197,11 +197,11 @@ impl Replicas {
 
     /// Checks whether a batch of this many bytes would be accepted now.
     fn admits(&self, id: PartitionId, acks: Acks, bytes: usize) -> Result<(), PartitionRequestError> {
-        self.check_room(bytes)?;
+        self.check_capacity(bytes)?;
         Ok(self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?.may_produce(acks)?)
     }
 
-    fn check_room(&self, length: usize) -> Result<(), PartitionRequestError> {
+    fn check_capacity(&self, length: usize) -> Result<(), PartitionRequestError> {
         let is_busy = self.is_disk_busy(length) || self.producers >= self.settings.waiting_max;
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }

@@ -35,7 +35,7 @@ impl Hosted {
     }
 
     /// Returns the disk read in progress for a reader.
-    fn reading(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
+    fn read_slot(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
         match reader {
             Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.reading),
             Reader::Consumer(request) => {
@@ -51,33 +51,33 @@ impl Replicas {
         self.last_read = self.last_read.next();
         let id = self.last_read;
         let reserved = read.bytes;
-        *hosted.reading(reader).expect("the reader waits") = Some(id);
-        let asked = match reader {
+        *hosted.read_slot(reader).expect("the reader waits") = Some(id);
+        let origin = match reader {
             Reader::Follower(node) => {
                 self.windows.reserve(node, reserved);
                 None
             }
-            Reader::Consumer(request) => self.mailboxes.asked(request),
+            Reader::Consumer(request) => self.mailboxes.origin(request),
         };
-        if let Some(asked) = asked {
-            self.mailboxes.reserve(asked, reserved);
+        if let Some(origin) = origin {
+            self.mailboxes.reserve(origin, reserved);
         }
-        let life = hosted.life;
+        let incarnation = hosted.incarnation;
         let truncations = hosted.replica.truncations();
         let Read { partition, from, .. } = read;
         let disk_end = hosted.replica.log().durable;
         self.reads.insert(
             id,
-            PendingRead { partition, from, disk_end, life, truncations, reader, reserved, asked },
+            PendingRead { partition, from, disk_end, incarnation, truncations, reader, reserved, origin },
         );
-        self.later_reads.push_back((id, read));
+        self.queued_reads.push_back((id, read));
         self.read_next();
     }
 
     /// Starts the next waiting read, unless the maximum is in progress.
     fn read_next(&mut self) {
-        if self.reads.len() - self.later_reads.len() < Knob::DiskReads.or(READS_MAX)
-            && let Some((id, read)) = self.later_reads.pop_front()
+        if self.reads.len() - self.queued_reads.len() < Knob::DiskReads.or(READS_MAX)
+            && let Some((id, read)) = self.queued_reads.pop_front()
         {
             self.outputs.push_back(Action::Other(Output::Read { id, read }));
         }
@@ -90,12 +90,15 @@ impl Replicas {
         if let Reader::Follower(node) = reading.reader {
             self.windows.release(node, reading.reserved);
         }
-        if let Some(asked) = reading.asked {
-            self.mailboxes.release(asked, reading.reserved);
+        if let Some(origin) = reading.origin {
+            self.mailboxes.release(origin, reading.reserved);
         }
-        let hosted = self.hosted.get_mut(&reading.partition).filter(|hosted| hosted.life == reading.life)?;
+        let hosted = self
+            .hosted
+            .get_mut(&reading.partition)
+            .filter(|hosted| hosted.incarnation == reading.incarnation)?;
         // The reader may have sent another request since, for which another read has begun.
-        hosted.reading(reading.reader)?.take_if(|read| *read == id).map(|_| reading)
+        hosted.read_slot(reading.reader)?.take_if(|read| *read == id).map(|_| reading)
     }
 
     /// Handles the result of a disk read.
@@ -117,7 +120,7 @@ impl Replicas {
         }
         match reader {
             Reader::Follower(node) => self.send_read(node, partition, batches),
-            Reader::Consumer(request) => self.take_read(partition, request, batches),
+            Reader::Consumer(request) => self.on_consumer_read(partition, request, batches),
         }
     }
 

@@ -26,7 +26,7 @@ use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched}
 pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
 
 /// Returns whether the process that has sent a fetch accepts several responses to it. `level` is that of the cluster.
-fn takes_several(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {
+fn accepts_pipelining(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {
     level >= PIPELINED_FETCHES || replica.view().supports(node, fetch.session, PIPELINED_FETCHES)
 }
 
@@ -60,7 +60,7 @@ impl Replicas {
             let (high_watermark, start) = fetch.knows;
             without_records(partition, Fetched { fetch, answer: Answer::Matches { high_watermark, start } })
         };
-        let deliveries = self.windows.note_echo(from, probe).into_iter().map(empty).collect();
+        let deliveries = self.windows.on_echo(from, probe).into_iter().map(empty).collect();
         self.send_deliveries(from, deliveries);
     }
 
@@ -75,22 +75,22 @@ impl Replicas {
             return WindowProgress::Ended;
         }
         let fetched = hosted.replica.serve(now, from, fetch);
-        let takes_records = match fetched.answer {
+        let accepts_records = match fetched.answer {
             Answer::Matches { .. } => true,
             // The records may have been deleted since they were sent. A restart would overtake them, and waste them.
             Answer::OutOfRange { start } => fetch.at < start,
             Answer::Diverges { .. } | Answer::Refused(_) => false,
         };
-        let mut flight = WindowProgress::Ended;
-        if takes_records {
-            let is_strict = !takes_several(self.level, &hosted.replica, from, &fetch);
-            flight = self.windows.note_fetch(now, from, id, fetch, is_strict);
+        let mut progress = WindowProgress::Ended;
+        if accepts_records {
+            let is_strict = !accepts_pipelining(self.level, &hosted.replica, from, &fetch);
+            progress = self.windows.on_fetch(now, from, id, fetch, is_strict);
         }
         match fetched.answer {
-            _ if flight != WindowProgress::Ended => {}
+            _ if progress != WindowProgress::Ended => {}
             Answer::Matches { .. } => {
                 if self.windows.defer(from, id, fetch) {
-                    flight = WindowProgress::Stalled;
+                    progress = WindowProgress::Stalled;
                 } else {
                     hosted.park(from, fetch);
                 }
@@ -102,9 +102,9 @@ impl Replicas {
                 self.windows.forget(from, id);
                 // Deletions may move the start again within each round trip, so the records follow the restart at once.
                 let restarted = Fetch { at: hosted.replica.log().start, ..fetch };
-                if takes_records
+                if accepts_records
                     && fetch.last_epoch.is_none()
-                    && takes_several(self.level, &hosted.replica, from, &fetch)
+                    && accepts_pipelining(self.level, &hosted.replica, from, &fetch)
                     && !self.windows.has_queued_copies(from, id, &restarted)
                 {
                     hosted.parked.insert(from, Parked::new(restarted));
@@ -115,8 +115,8 @@ impl Replicas {
                 }
             }
         }
-        self.carry_out(id);
-        flight
+        self.apply_effects(id);
+        progress
     }
 
     /// Returns the answer for a follower that has to begin at the start of this log, and needs its tombstones.
@@ -147,12 +147,12 @@ impl Replicas {
         &mut self,
         node: NodeId,
         id: PartitionId,
-        is_its_turn: bool,
+        is_admitted: bool,
         deliveries: &mut Deliveries,
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(parked) = hosted.parked.get_mut(&node) else { return 0 };
-        parked.is_queued &= !is_its_turn;
+        parked.is_queued &= !is_admitted;
         let fetch = parked.fetch;
         let end = hosted.replica.log().end;
         let fetched = hosted.replica.serve_again(node, fetch);
@@ -167,8 +167,10 @@ impl Replicas {
         if fetch.at == end {
             // There are no new records. The follower learns of a higher high watermark when it repeats its fetch, or
             // with the next records. It is not sent lower values than it knows: they would only make it fetch again.
-            let (committed, begins) = fetch.knows;
-            if core::mem::take(&mut parked.is_fresh) && (high_watermark > committed || start > begins) {
+            let (committed, known_start) = fetch.knows;
+            if core::mem::take(&mut parked.needs_update)
+                && (high_watermark > committed || start > known_start)
+            {
                 deliveries.entry(node).or_default().push(without_records(id, fetched));
             }
             return 0;
@@ -176,15 +178,17 @@ impl Replicas {
         if parked.reading.is_some() || parked.is_queued {
             return 0;
         }
-        let piece = self.settings.answer_bytes.min(self.windows.piece(node));
+        let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(node));
         let from = parked.gathered.last().map_or(fetch.at, Batch::end);
-        let left = piece.saturating_sub(length(&parked.gathered));
-        if !is_its_turn && from == fetch.at && self.windows.queue(node, id, hosted.estimate(from..end, piece))
+        let remaining = chunk_bytes.saturating_sub(length(&parked.gathered));
+        if !is_admitted
+            && from == fetch.at
+            && self.windows.queue(node, id, hosted.estimate(from..end, chunk_bytes))
         {
             hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
             return 0;
         }
-        match hosted.find(id, from..end, left) {
+        match hosted.find(id, from..end, remaining) {
             RecordSource::InMemory(records) => {
                 let bytes = length(&records);
                 deliveries.entry(node).or_default().extend(self.respond(node, id, fetched, records));
@@ -221,20 +225,20 @@ impl Replicas {
         let hosted = self.hosted.get_mut(&id)?;
         let fetch = fetched.fetch;
         let mut records = hosted.parked.remove(&node)?.gathered;
-        let piece = self.windows.piece(node);
-        let piece = piece.min(self.settings.answer_bytes);
-        let fits = records.is_empty() || length(&records) + length(&read) <= piece;
+        let chunk_bytes = self.windows.chunk_bytes(node);
+        let chunk_bytes = chunk_bytes.min(self.settings.answer_bytes);
+        let fits = records.is_empty() || length(&records) + length(&read) <= chunk_bytes;
         records.extend(read.into_iter().filter(|_| fits));
         let last = records.last().filter(|_| records[0].first == fetch.at)?;
         let has_more = last.end() < hosted.replica.log().end;
-        let is_strict = !takes_several(self.level, &hosted.replica, node, &fetch);
-        let is_short = length(&records) < piece / 2 && records.len() < BATCHES_PER_READ / 2;
+        let is_strict = !accepts_pipelining(self.level, &hosted.replica, node, &fetch);
+        let is_short = length(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
         if has_more && is_strict && is_short && fits {
             hosted.parked.insert(node, Parked { gathered: records, ..Parked::new(fetch) });
             self.touched.insert(id);
             return None;
         }
-        self.windows.note_sent(node, id, fetch, last.end(), length(&records));
+        self.windows.record_sent(node, id, fetch, last.end(), length(&records));
         if has_more && !is_strict {
             hosted
                 .parked
@@ -248,7 +252,7 @@ impl Replicas {
     pub(super) fn send_deliveries(&mut self, to: NodeId, deliveries: Vec<Delivery>) {
         // The follower can acknowledge nothing of a message before all of it has arrived.
         let bytes_max =
-            self.settings.message_bytes.min(self.settings.answer_bytes).min(self.windows.piece(to));
+            self.settings.message_bytes.min(self.settings.answer_bytes).min(self.windows.chunk_bytes(to));
         let mut open = Vec::new();
         let mut bytes = 0;
         for delivery in deliveries {

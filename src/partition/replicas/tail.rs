@@ -32,7 +32,7 @@ pub(super) fn length(records: &[Batch]) -> usize {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tails {
     /// The log of each batch, in the order in which the batches were added.
-    places: SortedMap<u64, PartitionId>,
+    order: SortedMap<u64, PartitionId>,
     /// Number of the next batch.
     next: u64,
     bytes: usize,
@@ -45,16 +45,16 @@ pub(super) struct Tails {
 impl Tails {
     fn add(&mut self, partition: PartitionId, bytes: usize) -> u64 {
         effort::spend(1);
-        let place = self.next;
-        self.places.insert(place, partition);
+        let sequence = self.next;
+        self.order.insert(sequence, partition);
         self.next += 1;
         self.bytes += bytes;
-        place
+        sequence
     }
 
-    fn remove(&mut self, place: u64, bytes: usize) {
+    fn remove(&mut self, sequence: u64, bytes: usize) {
         effort::spend(1);
-        self.places.remove(&place);
+        self.order.remove(&sequence);
         self.bytes -= bytes;
         #[cfg(test)]
         {
@@ -64,7 +64,7 @@ impl Tails {
 
     /// Returns the partition whose batch is the oldest.
     pub(super) fn first(&self) -> Option<PartitionId> {
-        self.places.first_key_value().map(|(_, partition)| *partition)
+        self.order.first_key_value().map(|(_, partition)| *partition)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -77,7 +77,7 @@ impl Tails {
     }
 
     pub(super) fn batches(&self) -> usize {
-        self.places.len()
+        self.order.len()
     }
 }
 
@@ -89,32 +89,32 @@ pub(super) struct Tail {
 
 impl Tail {
     pub(super) fn push(&mut self, tails: &mut Tails, partition: PartitionId, batch: Batch) {
-        let place = tails.add(partition, batch.records.len());
-        self.batches.push_back((place, batch));
+        let sequence = tails.add(partition, batch.records.len());
+        self.batches.push_back((sequence, batch));
     }
 
     /// Removes everything from `end` on, after the log was truncated.
     pub(super) fn truncate(&mut self, tails: &mut Tails, end: Offset) {
-        while let Some((place, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > end) {
+        while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > end) {
             if batch.first < end {
                 batch.count = u32::try_from(end.value() - batch.first.value()).unwrap_or(batch.count);
-                return self.batches.push_back((place, batch));
+                return self.batches.push_back((sequence, batch));
             }
-            tails.remove(place, batch.records.len());
+            tails.remove(sequence, batch.records.len());
         }
     }
 
     pub(super) fn clear(&mut self, tails: &mut Tails) {
-        for (place, batch) in self.batches.drain(..) {
-            tails.remove(place, batch.records.len());
+        for (sequence, batch) in self.batches.drain(..) {
+            tails.remove(sequence, batch.records.len());
         }
     }
 
     /// Removes the first batch if it ends at or before `durable`, so that the disk has it. Returns whether it did.
-    pub(super) fn forget_first(&mut self, tails: &mut Tails, durable: Offset) -> bool {
+    pub(super) fn evict_first(&mut self, tails: &mut Tails, durable: Offset) -> bool {
         let first = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable);
-        let Some((place, batch)) = first else { return false };
-        tails.remove(place, batch.records.len());
+        let Some((sequence, batch)) = first else { return false };
+        tails.remove(sequence, batch.records.len());
         true
     }
 
@@ -136,17 +136,17 @@ impl Tail {
     /// Returns the batches from the one that contains `from` up to `until`: at least one, and others as long as all fit
     /// into `bytes`. Returns `None` if the record at `from` is not in memory.
     pub(super) fn read(&self, from: Offset, until: Offset, bytes: usize) -> Option<Vec<Batch>> {
-        let place = self.batches.partition_point(|(_, batch)| batch.end() <= from);
-        let (_, first) = self.batches.get(place).filter(|(_, batch)| batch.first <= from)?;
-        let mut left = bytes.saturating_sub(first.records.len());
+        let position = self.batches.partition_point(|(_, batch)| batch.end() <= from);
+        let (_, first) = self.batches.get(position).filter(|(_, batch)| batch.first <= from)?;
+        let mut remaining = bytes.saturating_sub(first.records.len());
         let fits = |batch: &&Batch| {
             let is_first = batch.first == first.first;
             let length = if is_first { 0 } else { batch.records.len() };
-            let fits = length <= left && (is_first || batch.end() <= until);
-            left = left.saturating_sub(length);
+            let fits = length <= remaining && (is_first || batch.end() <= until);
+            remaining = remaining.saturating_sub(length);
             fits
         };
-        let later = self.batches.range(place..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ));
+        let later = self.batches.range(position..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ));
         Some(later.map(|(_, batch)| batch).take_while(fits).cloned().collect())
     }
 }
@@ -200,8 +200,8 @@ mod tests {
         tail.truncate(&mut tails, Offset::new(7));
         assert_eq!((read(&tail, 3, 12, 100), tails.bytes()), (Some(vec![3, 5]), 20));
         assert_eq!(tail.end(), Some(Offset::new(7)));
-        assert!(tail.forget_first(&mut tails, Offset::new(6)));
-        assert!(!tail.forget_first(&mut tails, Offset::new(6)));
+        assert!(tail.evict_first(&mut tails, Offset::new(6)));
+        assert!(!tail.evict_first(&mut tails, Offset::new(6)));
         assert_eq!((tail.first(), tails.bytes()), (Some(Offset::new(5)), 10));
         tail.clear(&mut tails);
         assert_eq!((tail.first(), tails.bytes(), tails.batches()), (None, 0, 0));

@@ -16,17 +16,17 @@ pub(super) struct Upstreams(pub(super) SortedMap<NodeId, Upstream>);
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Upstream {
     /// Time of the last check.
-    pub(super) looked: Instant,
-    pub(super) due: Instant,
+    pub(super) checked_at: Instant,
+    pub(super) next_check_at: Instant,
 }
 
 impl Upstreams {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.0.values().map(|upstream| upstream.due).min()
+        self.0.values().map(|upstream| upstream.next_check_at).min()
     }
 
     pub(super) fn begin(&mut self, now: Instant, leader: NodeId, wait: Duration) {
-        self.0.entry(leader).or_insert(Upstream { looked: now, due: now + wait });
+        self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + wait });
     }
 
     /// Postpones the check when records arrive from this leader. The answers that are still missing are queued behind
@@ -34,8 +34,8 @@ impl Upstreams {
     /// quarter of the tolerated lag could drop from the ISR.
     pub(super) fn postpone(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
         if let Some(upstream) = self.0.get_mut(&leader) {
-            let latest = upstream.looked + settings.replica.lag_max / 4;
-            upstream.due = (now + settings.wait_max).min(latest);
+            let latest = upstream.checked_at + settings.replica.lag_max / 4;
+            upstream.next_check_at = (now + settings.wait_max).min(latest);
         }
     }
 }

@@ -82,7 +82,7 @@ struct Follower {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Abandoned {
     fetch: Fetch,
-    last: Piece,
+    last: Chunk,
 }
 
 /// Records of one partition that the follower has not acknowledged.
@@ -91,11 +91,11 @@ struct InFlight {
     /// The follower's last fetch.
     fetch: Fetch,
     /// Consecutive responses, at least one.
-    pieces: VecDeque<Piece>,
+    chunks: VecDeque<Chunk>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Piece {
+struct Chunk {
     /// Position among the pieces of all partitions for this follower.
     number: u64,
     end: Offset,
@@ -120,32 +120,33 @@ impl Windows {
         Windows { followers: SortedMap::new(), bytes_max, open: BTreeSet::new(), probes: 0 }
     }
 
-    fn room(&self, follower: &Follower) -> usize {
+    fn free_space(&self, follower: &Follower) -> usize {
         follower.window.limit().min(self.bytes_max).saturating_sub(follower.bytes)
     }
 
     /// Returns the number of bytes that one message to a follower should carry.
-    pub(super) fn piece(&self, follower: NodeId) -> usize {
+    pub(super) fn chunk_bytes(&self, follower: NodeId) -> usize {
         let window = self.followers.get(&follower).map(|follower| follower.window).unwrap_or_default();
         window.piece().min(self.bytes_max)
     }
 
     /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
     pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
-        let is_busy = |follower: &Follower| self.room(follower) == 0 || !follower.waiting.is_empty();
-        let waits = self.followers.get(&node).is_some_and(is_busy);
+        let is_busy = |follower: &Follower| self.free_space(follower) == 0 || !follower.waiting.is_empty();
+        let must_wait = self.followers.get(&node).is_some_and(is_busy);
         let follower = self.followers.entry(node).or_default();
-        if waits {
+        if must_wait {
             follower.waiting.push(partition, bytes, partition);
         }
-        waits
+        must_wait
     }
 
     /// Returns the next queued partition for which there is room.
     pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
         while let Some(node) = self.open.first().copied() {
-            let has_room = self.followers.get(&node).is_some_and(|follower| self.room(follower) > 0);
-            match self.followers.get_mut(&node).filter(|_| has_room).and_then(|it| it.waiting.pop()) {
+            let has_capacity =
+                self.followers.get(&node).is_some_and(|follower| self.free_space(follower) > 0);
+            match self.followers.get_mut(&node).filter(|_| has_capacity).and_then(|it| it.waiting.pop()) {
                 Some(partition) => return Some((node, partition)),
                 None => self.open.remove(&node),
             };
@@ -171,7 +172,7 @@ impl Windows {
     }
 
     /// Counts a response to `fetch` with the records up to `end`.
-    pub(super) fn note_sent(
+    pub(super) fn record_sent(
         &mut self,
         node: NodeId,
         partition: PartitionId,
@@ -180,16 +181,16 @@ impl Windows {
         bytes: usize,
     ) {
         let follower = self.followers.entry(node).or_default();
-        let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, pieces: VecDeque::new() });
+        let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, chunks: VecDeque::new() });
         follower.last_sent += 1;
-        sent.pieces.push_back(Piece { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
+        sent.chunks.push_back(Chunk { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
         follower.bytes += bytes;
         // A single batch can exceed a piece.
         follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
     }
 
     /// Handles a fetch that records in flight may continue. A follower that `is_strict` ignores the responses to its earlier fetches.
-    pub(super) fn note_fetch(
+    pub(super) fn on_fetch(
         &mut self,
         now: Instant,
         node: NodeId,
@@ -201,16 +202,16 @@ impl Windows {
         let Some(sent) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
         let before = sent.fetch;
         let mut arrived = 0;
-        while let Some(piece) = sent.pieces.pop_front_if(|piece| piece.end <= fetch.at) {
-            arrived += piece.bytes;
-            follower.last_acknowledged = follower.last_acknowledged.max(piece.number);
+        while let Some(chunk) = sent.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
+            arrived += chunk.bytes;
+            follower.last_acknowledged = follower.last_acknowledged.max(chunk.number);
         }
         if follower.last_acknowledged > follower.last_abandoned {
             follower.abandoned.clear();
         }
         let is_same_run = (before.session, before.leader_epoch) == (fetch.session, fetch.leader_epoch);
         let is_wanted = is_same_run && (before == fetch || !is_strict);
-        let may_arrive = is_wanted && sent.pieces.front().is_some_and(|next| follower.echoed < next.probe);
+        let may_arrive = is_wanted && sent.chunks.front().is_some_and(|next| follower.echoed < next.probe);
         if may_arrive {
             sent.fetch = fetch;
         }
@@ -238,14 +239,14 @@ impl Windows {
 
     /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns `false` if it need not wait.
     pub(super) fn defer(&mut self, node: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
-        let waits = self.has_queued_copies(node, partition, &fetch);
+        let must_wait = self.has_queued_copies(node, partition, &fetch);
         let Some(follower) = self.followers.get_mut(&node) else { return false };
-        if waits {
+        if must_wait {
             follower.deferred.insert(partition, fetch);
         } else {
             follower.deferred.remove(&partition);
         }
-        waits
+        must_wait
     }
 
     /// Returns the next probe of the leader with this session.
@@ -256,13 +257,13 @@ impl Windows {
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
     /// acknowledged, and the deferred fetches, each of them once.
-    pub(super) fn note_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
+    pub(super) fn on_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
         let deferred = core::mem::take(&mut follower.deferred);
         let before = follower.echoed;
         follower.echoed = before.max(probe.number);
-        let is_passed = |piece: &Piece| before < piece.probe && piece.probe <= follower.echoed;
-        let passed = follower.in_flight.iter().filter(|(_, sent)| sent.pieces.front().is_some_and(is_passed));
+        let is_passed = |chunk: &Chunk| before < chunk.probe && chunk.probe <= follower.echoed;
+        let passed = follower.in_flight.iter().filter(|(_, sent)| sent.chunks.front().is_some_and(is_passed));
         passed.map(|(partition, sent)| (*partition, sent.fetch)).chain(deferred).collect()
     }
 
@@ -270,7 +271,7 @@ impl Windows {
     pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
         let Some(follower) = self.followers.get_mut(&node) else { return };
         let Some(sent) = follower.in_flight.remove(&partition) else { return };
-        if let Some(last) = sent.pieces.back().copied() {
+        if let Some(last) = sent.chunks.back().copied() {
             follower.last_abandoned = follower.last_abandoned.max(last.number);
             let abandoned = follower.abandoned.entry(partition).or_default();
             if abandoned.len() == COPIES_MAX {
@@ -278,7 +279,7 @@ impl Windows {
             }
             abandoned.push_back(Abandoned { fetch: sent.fetch, last });
         }
-        self.release(node, sent.pieces.iter().map(|piece| piece.bytes).sum());
+        self.release(node, sent.chunks.iter().map(|chunk| chunk.bytes).sum());
     }
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
@@ -286,8 +287,8 @@ impl Windows {
         let is_gone = |(node, follower): (&NodeId, &Follower)| {
             (!followers.contains(node) && follower.in_flight.contains_key(&partition)).then_some(*node)
         };
-        let gone: Vec<NodeId> = self.followers.iter().filter_map(is_gone).collect();
-        for node in gone {
+        let removed: Vec<NodeId> = self.followers.iter().filter_map(is_gone).collect();
+        for node in removed {
             self.forget(node, partition);
         }
     }
@@ -318,8 +319,8 @@ mod tests {
         let node = NodeId::new(2).unwrap();
         for epoch in [1, 2] {
             assert!(!windows.defer(node, partition(0), fetch_in(epoch)));
-            windows.note_sent(node, partition(0), fetch_in(epoch), Offset::new(1), 1000);
-            windows.note_fetch(Instant::ORIGIN, node, partition(0), fetch_in(epoch + 1), false);
+            windows.record_sent(node, partition(0), fetch_in(epoch), Offset::new(1), 1000);
+            windows.on_fetch(Instant::ORIGIN, node, partition(0), fetch_in(epoch + 1), false);
         }
         assert!(windows.defer(node, partition(0), fetch_in(3)));
         (windows, node)
@@ -329,7 +330,7 @@ mod tests {
     fn third_copy_waits_for_an_echo() {
         let (mut windows, node) = after_two_copies();
         let probe = windows.next_probe(NodeEpoch::new(1));
-        assert_eq!(windows.note_echo(node, probe), [(partition(0), fetch_in(3))]);
+        assert_eq!(windows.on_echo(node, probe), [(partition(0), fetch_in(3))]);
         assert!(!windows.defer(node, partition(0), fetch_in(3)));
     }
 
@@ -337,8 +338,8 @@ mod tests {
     fn acknowledgment_of_a_later_response_admits_the_third_copy() {
         let (mut windows, node) = after_two_copies();
         let at = Offset::new(1);
-        windows.note_sent(node, partition(1), fetch_in(1), at, 1000);
-        windows.note_fetch(Instant::ORIGIN, node, partition(1), Fetch { at, ..fetch_in(1) }, false);
+        windows.record_sent(node, partition(1), fetch_in(1), at, 1000);
+        windows.on_fetch(Instant::ORIGIN, node, partition(1), Fetch { at, ..fetch_in(1) }, false);
         assert!(!windows.defer(node, partition(0), fetch_in(3)));
     }
 }

@@ -68,7 +68,7 @@ impl Replicas {
 
     /// Returns whether the disk is full, or would have too many bytes to write with `more` additional ones.
     pub(super) fn is_disk_busy(&self, more: usize) -> bool {
-        let unwritten = self.open_bytes + self.written_bytes + more;
+        let unwritten = self.open_bytes + self.in_flight_bytes + more;
         unwritten > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
     }
 
@@ -85,26 +85,27 @@ impl Replicas {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(2);
             let (mark, high_watermark) = hosted.close_batch();
-            marks.marks.push((id, hosted.life, mark));
+            marks.marks.push((id, hosted.incarnation, mark));
             if let Some(high_watermark) = high_watermark {
                 committed.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
-        self.written_bytes = marks.bytes;
+        self.in_flight_bytes = marks.bytes;
         (committed, marks)
     }
 
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
-        self.written_bytes -= marks.bytes.min(self.written_bytes);
+        self.in_flight_bytes -= marks.bytes.min(self.in_flight_bytes);
         self.usage.written = self.usage.written.max(marks.accepted);
         self.touched.append(&mut self.postponed);
-        for (id, life, mark) in marks.marks {
-            let Some(hosted) = self.hosted.get_mut(&id).filter(|hosted| hosted.life == life) else {
+        for (id, incarnation, mark) in marks.marks {
+            let Some(hosted) = self.hosted.get_mut(&id).filter(|hosted| hosted.incarnation == incarnation)
+            else {
                 continue;
             };
             hosted.replica.written(mark);
-            self.carry_out(id);
+            self.apply_effects(id);
         }
         self.evict_tails();
     }
@@ -114,7 +115,7 @@ impl Replicas {
         while self.tails.memory() > self.settings.tail_bytes {
             let first = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
             let Hosted { tail, replica, .. } = first.expect("a tail is cleared with its replica");
-            if !tail.forget_first(&mut self.tails, replica.log().durable) {
+            if !tail.evict_first(&mut self.tails, replica.log().durable) {
                 return;
             }
         }

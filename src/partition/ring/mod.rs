@@ -79,7 +79,7 @@ pub struct HashRing {
     /// the smaller ID is first.
     ring: Vec<(u64, u32)>,
     /// The same list with only the upper halves of the positions: less memory to read in a lookup.
-    brief: Vec<(u32, u32)>,
+    compact_ring: Vec<(u32, u32)>,
     /// For each of 2^`bits` equal parts of the ring, the first point that is not before it.
     index: Vec<u32>,
     bits: u32,
@@ -181,7 +181,7 @@ impl HashRing {
             racks: Vec::new(),
             rack_count: 0,
             ring: Vec::new(),
-            brief: Vec::new(),
+            compact_ring: Vec::new(),
             index: Vec::new(),
             bits: 0,
         };
@@ -206,20 +206,20 @@ impl HashRing {
     /// points. No node is added in that case.
     pub fn add_nodes(&mut self, nodes: impl IntoIterator<Item = RingNode>) -> Result<(), RingError> {
         let nodes: Vec<RingNode> = nodes.into_iter().collect();
-        let mut more = 0;
+        let mut added_points = 0;
         let mut new = BTreeSet::new();
         for node in &nodes {
             if self.numbers.contains_key(&node.id) || !new.insert(&node.id) {
                 return Err(RingError::Known(node.id.clone()));
             }
-            more += self.points_of(node)?;
+            added_points += self.points_of(node)?;
         }
-        if to_u64(self.ring.len()) + more > u64::from(u32::MAX) {
+        if to_u64(self.ring.len()) + added_points > u64::from(u32::MAX) {
             return Err(RingError::Full);
         }
         let mut new_points: Vec<(u64, u32)> = Vec::new();
         for node in nodes {
-            let number = self.place_for(node.id.clone());
+            let number = self.allocate_number(node.id.clone());
             let hashed = hash::node(&node.id);
             let points = u32::try_from(self.points_of(&node)?).expect("it is within the bound");
             new_points.extend((0..points).map(|point| (hash::point(hashed, point), number)));
@@ -271,7 +271,7 @@ impl HashRing {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        let (_, number) = self.brief.get(self.next(hash::place(key)))?;
+        let (_, number) = self.compact_ring.get(self.next(hash::place(key)))?;
         self.id_of(*number)
     }
 
@@ -286,24 +286,24 @@ impl HashRing {
         // The walk ends when each rack has a replica, and enough other nodes were passed for the remaining ones.
         let chosen_max = if is_spread { count.min(self.rack_count) } else { count };
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
-        let mut passed: Vec<u32> = Vec::with_capacity(count - chosen_max);
-        let (before, after) = self.brief.split_at(self.next(hash::place(key)));
+        let mut skipped: Vec<u32> = Vec::with_capacity(count - chosen_max);
+        let (before, after) = self.compact_ring.split_at(self.next(hash::place(key)));
         for (_, number) in after.iter().chain(before) {
-            if chosen.len() + passed.len() == count {
+            if chosen.len() + skipped.len() == count {
                 break;
             }
             let is_taken =
                 if is_spread { self.shares_rack(*number, &chosen) } else { chosen.contains(number) };
             if !is_taken {
                 chosen.push(*number);
-            } else if passed.len() < count - chosen_max
+            } else if skipped.len() < count - chosen_max
                 && !chosen.contains(number)
-                && !passed.contains(number)
+                && !skipped.contains(number)
             {
-                passed.push(*number);
+                skipped.push(*number);
             }
         }
-        chosen.extend(passed);
+        chosen.extend(skipped);
         chosen.into_iter().filter_map(|number| self.id_of(number)).collect()
     }
 
@@ -358,23 +358,25 @@ impl HashRing {
         if self.is_empty() {
             return Err(RingError::Empty);
         }
-        let mut room = self.room(to_u64(keys.len()), permille);
+        let mut capacities = self.capacities(to_u64(keys.len()), permille);
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_by_key(|number| (hash::place(keys[*number]), keys[*number], *number));
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for number in order {
             let start = self.next(hash::place(keys[number]));
             let way = (0..self.ring.len()).map(|step| self.ring[(start + step) % self.ring.len()].1);
-            let owner =
-                way.into_iter().find(|owner| room[to_usize(*owner)] > 0).expect("there is room for all");
-            room[to_usize(owner)] -= 1;
+            let owner = way
+                .into_iter()
+                .find(|owner| capacities[to_usize(*owner)] > 0)
+                .expect("there is room for all");
+            capacities[to_usize(owner)] -= 1;
             owners[number] = owner;
         }
         Ok(owners.into_iter().filter_map(|owner| self.id_of(owner)).collect())
     }
 
     /// Returns the maximum number of keys for each node, by its number, if there are `keys` in total.
-    fn room(&self, keys: u64, permille: u64) -> Vec<u64> {
+    fn capacities(&self, keys: u64, permille: u64) -> Vec<u64> {
         let total: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
         let bound = |weight: u32| {
             let share = u128::from(keys) * u128::from(weight) * (1000 + u128::from(permille));
@@ -383,8 +385,8 @@ impl HashRing {
         self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| bound(node.weight))).collect()
     }
 
-    fn owner_at(&self, place: u64) -> Option<&str> {
-        let (_, number) = self.ring.get(self.next(place))?;
+    fn owner_at(&self, position: u64) -> Option<&str> {
+        let (_, number) = self.ring.get(self.next(position))?;
         self.id_of(*number)
     }
 
@@ -397,15 +399,17 @@ impl HashRing {
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
-    fn next(&self, place: u64) -> usize {
-        let cell = if self.bits == 0 { 0 } else { to_usize(place >> (u64::BITS - self.bits)) };
+    fn next(&self, position: u64) -> usize {
+        let cell = if self.bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.bits)) };
         let mut at = to_usize(self.index[cell]);
-        let upper = upper_half(place);
-        while self.brief.get(at).is_some_and(|(point, _)| *point < upper) {
+        let upper = upper_half(position);
+        while self.compact_ring.get(at).is_some_and(|(point, _)| *point < upper) {
             at += 1;
         }
         // Points with the same upper half are rare; compare their full positions.
-        while self.brief.get(at).is_some_and(|(point, _)| *point == upper) && self.ring[at].0 < place {
+        while self.compact_ring.get(at).is_some_and(|(point, _)| *point == upper)
+            && self.ring[at].0 < position
+        {
             at += 1;
         }
         if at == self.ring.len() { 0 } else { at }
@@ -421,7 +425,7 @@ impl HashRing {
     }
 
     /// Reserves a number for a new node.
-    fn place_for(&mut self, id: String) -> u32 {
+    fn allocate_number(&mut self, id: String) -> u32 {
         let free = self.nodes.iter().position(Option::is_none);
         let number = free.unwrap_or_else(|| {
             self.nodes.push(None);
@@ -472,13 +476,13 @@ impl HashRing {
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.ids = self.nodes.iter().map(id).collect();
         self.bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
-        self.brief.clear();
-        self.brief.extend(self.ring.iter().map(|(place, number)| (upper_half(*place), *number)));
+        self.compact_ring.clear();
+        self.compact_ring.extend(self.ring.iter().map(|(position, number)| (upper_half(*position), *number)));
         self.index.clear();
         let mut at = 0;
         for cell in 0..1_u64 << self.bits {
-            let begins = if self.bits == 0 { 0 } else { cell << (u64::BITS - self.bits) };
-            while self.ring.get(at).is_some_and(|(point, _)| *point < begins) {
+            let cell_start = if self.bits == 0 { 0 } else { cell << (u64::BITS - self.bits) };
+            while self.ring.get(at).is_some_and(|(point, _)| *point < cell_start) {
                 at += 1;
             }
             self.index.push(u32::try_from(at).expect("the ring is bounded"));
@@ -486,8 +490,8 @@ impl HashRing {
     }
 }
 
-fn upper_half(place: u64) -> u32 {
-    u32::try_from(place >> u32::BITS).expect("half of it")
+fn upper_half(position: u64) -> u32 {
+    u32::try_from(position >> u32::BITS).expect("half of it")
 }
 
 #[cfg(test)]

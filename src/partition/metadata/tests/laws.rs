@@ -179,7 +179,7 @@ fn partition_with_exhausted_epoch_is_invalid() {
 fn check_detects_a_wrong_derived_index() {
     let world = World::new(3);
     let damages: [fn(&mut Metadata, PartitionId); 5] = [
-        |metadata, _| metadata.of_node.clear(),
+        |metadata, _| metadata.partitions_by_node.clear(),
         |metadata, partition| metadata.leaderless.extend([partition]),
         |metadata, partition| metadata.moving.extend([partition]),
         |metadata, _| metadata.lagging.extend([(id(1), 1)]),

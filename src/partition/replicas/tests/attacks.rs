@@ -79,7 +79,7 @@ fn follower_with_slow_disk_stops_fetching_until_write_completes() {
     let partition = world.partition(0);
     let follower = world.hosts.get_mut(&id(2)).unwrap();
     follower.replicas.open_bytes = 100;
-    follower.replicas.hosted.get_mut(&partition).unwrap().asked = None;
+    follower.replicas.hosted.get_mut(&partition).unwrap().sent_fetch = None;
     follower.replicas.touched.insert(partition);
     follower.replicas.settle(world.now);
     assert_eq!(follower.replicas.poll(), None, "nothing is asked");

@@ -128,5 +128,5 @@ fn queued_read_expires_after_its_mailbox_is_dropped() {
     leader.handle_timeout(world.now + Duration::from_secs(30));
     assert_eq!((leader.mailboxes.deadline(), leader.mailboxes.questions()), (None, 1));
     leader.handle_timeout(world.now + Duration::from_secs(60));
-    assert_eq!((leader.patience.len(), leader.mailboxes.questions()), (0, 0));
+    assert_eq!((leader.consumer_deadlines.len(), leader.mailboxes.questions()), (0, 0));
 }

@@ -15,7 +15,7 @@ impl World {
         let partition = self.partition(0);
         let (leader, fetch) = self.follower().replica(partition).unwrap().fetch().unwrap();
         let delivery = Delivery { partition, fetched: Fetched { fetch, answer }, records: Vec::new() };
-        self.follower().take_delivery(leader, delivery);
+        self.follower().handle_delivery(leader, delivery);
     }
 }
 
@@ -57,7 +57,9 @@ fn empty_or_overlapping_tombstone_is_ignored() {
             (valid, Written { sequence: 0, first: Offset::new(0), count: 2 }),
             (invalid, Written { sequence: 0, first: Offset::new(first), count }),
         ];
-        world.follower().take_restart(leader, Restart { partition, fetch, start: Offset::new(10), deleted });
+        world
+            .follower()
+            .handle_restart(leader, Restart { partition, fetch, start: Offset::new(10), deleted });
         let is_known = |producer| world.follower().remembers(partition, Stamp { producer, sequence: 0 });
         assert_eq!([valid, invalid].map(is_known), [true, false]);
     }

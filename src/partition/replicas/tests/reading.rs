@@ -116,7 +116,7 @@ fn lagging_follower_catches_up_in_bounded_responses() {
     }
     world.run();
     world.restart(3);
-    let mut most = 0;
+    let mut limit = 0;
     loop {
         for node in NODES.map(id) {
             world.drain(node);
@@ -127,12 +127,12 @@ fn lagging_follower_catches_up_in_bounded_responses() {
             }
             Message::Fetched(_) | Message::Fetch(_) => 0,
         };
-        most = most.max(world.messages.iter().map(records).sum());
+        limit = limit.max(world.messages.iter().map(records).sum());
         if !world.step() {
             break;
         }
     }
-    assert!((1..6).contains(&most), "{most} batches are in flight at a time");
+    assert!((1..6).contains(&limit), "{limit} batches are in flight at a time");
     world.sleep(2_000);
     assert!(led_by_first().all(|number| world.in_sync(number) == 3));
 }
@@ -176,8 +176,8 @@ fn leader_gathers_a_limited_number_of_batches_for_a_follower_without_exchanges()
         let partition = world.partition(0);
         let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
         let fetch = leader.hosted[&partition].parked[&id(2)].fetch;
-        leader.windows.note_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
-        leader.windows.note_fetch(world.now, id(2), partition, fetch, true);
+        leader.windows.record_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
+        leader.windows.on_fetch(world.now, id(2), partition, fetch, true);
         let [(read, what)] = reads(&mut world)[..] else { panic!("one read") };
         let host = world.hosts.get_mut(&id(1)).unwrap();
         host.replicas.handle_read(read, host.disk.read(&what)[..count].to_vec());

@@ -9,7 +9,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::base::time::{Instant, WallSeconds};
-use crate::partition::retention::STEP;
+use crate::partition::retention::CLOCK_SKEW_MAX;
 
 /// Wall-clock time, extended by the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -20,7 +20,7 @@ pub(super) struct WallClock {
     since: Instant,
     is_trusted: bool,
     /// First reading after a step that is not accepted yet.
-    stepped: Option<Reading>,
+    jump: Option<Reading>,
 }
 
 /// A time of the system's clock, and when it was read.
@@ -38,23 +38,23 @@ impl Reading {
 
 impl WallClock {
     pub(super) fn start(now: Instant, time: WallSeconds) -> WallClock {
-        WallClock { last: Reading { time, at: now }, since: now, is_trusted: false, stepped: None }
+        WallClock { last: Reading { time, at: now }, since: now, is_trusted: false, jump: None }
     }
 
-    /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `proves_after`.
-    pub(super) fn note(&mut self, now: Instant, time: WallSeconds, proves_after: Duration) {
-        let agrees = |with: Reading| with.extended_to(now).0.abs_diff(time.0) <= STEP;
+    /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `trust_delay`.
+    pub(super) fn note(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
+        let agrees = |reading: Reading| reading.extended_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_MAX;
         if agrees(self.last) {
             self.last = Reading { time, at: now };
-            self.stepped = None;
-            self.is_trusted |= self.since + proves_after <= now;
+            self.jump = None;
+            self.is_trusted |= self.since + trust_delay <= now;
         } else if !self.is_trusted {
             *self = WallClock::start(now, time);
         } else {
-            match self.stepped.filter(|stepped| agrees(*stepped)) {
-                None => self.stepped = Some(Reading { time, at: now }),
-                Some(Reading { at: since, .. }) if since + proves_after <= now => {
-                    *self = WallClock { last: Reading { time, at: now }, since, stepped: None, ..*self };
+            match self.jump.filter(|jump| agrees(*jump)) {
+                None => self.jump = Some(Reading { time, at: now }),
+                Some(Reading { at: since, .. }) if since + trust_delay <= now => {
+                    *self = WallClock { last: Reading { time, at: now }, since, jump: None, ..*self };
                 }
                 Some(_) => {}
             }
@@ -73,8 +73,8 @@ impl WallClock {
 
     /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
     pub(super) fn is_behind(&self, now: Instant, written: WallSeconds) -> bool {
-        let says = self.now(now).0;
-        says == 0 || (!self.is_trusted && says.saturating_add(STEP) < written.0)
+        let seconds = self.now(now).0;
+        seconds == 0 || (!self.is_trusted && seconds.saturating_add(CLOCK_SKEW_MAX) < written.0)
     }
 }
 
