@@ -85,7 +85,7 @@ impl Client {
         result
     }
 
-    /// Returns the answer to a question, with the index that the node had applied.
+    /// Returns the answer to a query, with the index that the node had applied.
     pub(super) async fn ask_about_access(
         &self,
         query: AccessQuery,

@@ -143,7 +143,7 @@ impl Client {
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
-            // The leader takes a node that has just stopped for a running one.
+            // `OnlyCopy` can be transient, because the leader mistakes a node that has just stopped for a running one.
             let passes = matches!(
                 refused,
                 None | Some(
@@ -153,8 +153,10 @@ impl Client {
                 )
             );
             let now = client.members().await?;
+            if is_done(&now) {
+                return Ok(now);
+            }
             match refused {
-                _ if is_done(&now) => return Ok(now),
                 Some(rejection) if !passes || Instant::now() >= deadline => return Err(rejection.into()),
                 Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_INTERVAL).await,
                 _ => sleep(INTERVAL).await,

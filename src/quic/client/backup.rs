@@ -83,9 +83,10 @@ impl Client {
             spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
         let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
         let written = spawn_blocking(move || {
-            core::iter::from_fn(|| receiver.blocking_recv())
-                .try_for_each(|bytes| file.write_all(&bytes))
-                .map(|()| file)
+            while let Some(bytes) = receiver.blocking_recv() {
+                file.write_all(&bytes)?;
+            }
+            io::Result::Ok(file)
         });
         let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
         let file = written.await.map_err(io::Error::other)??;

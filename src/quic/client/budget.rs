@@ -16,7 +16,8 @@ use crate::base::primitives::{lock, saturating_u32, to_usize};
 /// Size of the budget in bytes.
 const BYTES: usize = 32 * 1024 * 1024;
 /// Smallest and largest size of a read in bytes. A single batch may exceed it.
-pub(super) const READ_BYTES: [u32; 2] = [16 * 1024, 1024 * 1024];
+const READ_BYTES_MIN: u32 = 16 * 1024;
+pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Factor by which a share may exceed the rest of the budget for records that have arrived already.
 const ARRIVED_FACTOR: usize = 3;
 
@@ -51,11 +52,16 @@ pub struct Reservation {
 
 impl Budget {
     pub(super) fn share(&self, partitions: u32) -> MemoryShare {
-        let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES[0], READ_BYTES[1]);
-        let (held, is_overdrawn, turn, has_shrunk) = Default::default();
-        let budget = self.clone();
-        let recent = AtomicUsize::new(to_usize(READ_BYTES[1]));
-        MemoryShare(Arc::new(Share { budget, read_bytes, held, is_overdrawn, recent, turn, has_shrunk }))
+        let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        MemoryShare(Arc::new(Share {
+            budget: self.clone(),
+            read_bytes,
+            held: AtomicUsize::new(0),
+            is_overdrawn: AtomicBool::new(false),
+            recent: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
+            turn: tokio::sync::Mutex::default(),
+            has_shrunk: Notify::new(),
+        }))
     }
 }
 
@@ -66,10 +72,10 @@ impl MemoryShare {
 
     /// Returns the memory that the read of an unknown partition is expected to take.
     pub(super) fn expected(&self) -> usize {
-        self.0.recent.load(Relaxed).max(to_usize(READ_BYTES[0]))
+        self.0.recent.load(Relaxed).max(to_usize(READ_BYTES_MIN))
     }
 
-    /// Notes the memory that a read has taken.
+    /// Records the memory that a read has taken. The estimate decays by an eighth with each smaller read.
     pub(super) fn note_read(&self, bytes: usize) {
         self.0.recent.store(bytes.max(self.0.recent.load(Relaxed) / 8 * 7), Relaxed);
     }
@@ -113,20 +119,29 @@ impl Reservation {
     fn resize_within(&mut self, bytes: usize, factor: usize, may_overdraw: bool) -> bool {
         let share = &self.share;
         let mut used = lock(&self.share.budget.0);
-        let [all, held] = [*used, share.held.load(Relaxed)].map(|sum| sum - self.bytes + bytes);
-        let fits = bytes <= self.bytes || held <= factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(all);
+        let total = *used - self.bytes + bytes;
+        let held = share.held.load(Relaxed) - self.bytes + bytes;
+        let fits =
+            bytes <= self.bytes || held <= factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(total);
         if !fits && !self.overdraws {
-            if !may_overdraw || share.is_overdrawn.swap(true, Relaxed) {
+            if !may_overdraw {
+                return false;
+            }
+            let was_overdrawn = share.is_overdrawn.swap(true, Relaxed);
+            if was_overdrawn {
                 return false;
             }
             self.overdraws = true;
         }
-        if bytes == 0 && core::mem::take(&mut self.overdraws) {
+        if bytes == 0 && self.overdraws {
+            self.overdraws = false;
             share.is_overdrawn.store(false, Relaxed);
         }
-        *used = all;
+        *used = total;
         share.held.store(held, Relaxed);
-        if core::mem::replace(&mut self.bytes, bytes) > bytes {
+        let has_shrunk = bytes < self.bytes;
+        self.bytes = bytes;
+        if has_shrunk {
             share.has_shrunk.notify_one();
         }
         true

@@ -147,11 +147,14 @@ impl Connections {
         let generation = self.generation.get();
         let unconnected = |_| Failure::NotSent(self.why_unconnected(address));
         let failure = timeout_at(connected_by, slot.lock()).await.map_err(unconnected)?.failure();
-        if let Some((dials_at, refusal)) = failure.and_then(|it| it.refusal(generation, began)) {
+        if let Some(failure) = failure
+            && let Some(refusal) = failure.refusal(generation, began)
+        {
             self.check_current(generation).await?;
             let renewed = self.generation.wait_for(|current| (current != generation).then_some(()));
-            if timeout_at(dials_at.min(deadline), renewed).await.is_err() && dials_at >= deadline {
-                return Err(refusal.into());
+            let is_renewed = timeout_at(refusal.redial_at.min(deadline), renewed).await.is_ok();
+            if !is_renewed && refusal.redial_at >= deadline {
+                return Err(refusal.error.into());
             }
             connected_by = deadline;
         }
@@ -169,9 +172,12 @@ impl Connections {
         let now = Instant::now();
         let generation = self.generation.get();
         let refusal = |(address, slot): (&PeerName, &Arc<Slot>)| {
-            let failure = slot.try_lock().map_or_else(|_| self.last_failure(address), |slot| slot.failure());
-            let (dials_at, error) = failure?.refusal(generation, now)?;
-            (now < dials_at + REFUSAL_GRACE).then(|| (address.clone(), error.reason))
+            let failure = match slot.try_lock() {
+                Ok(slot) => slot.failure(),
+                Err(_) => self.last_failure(address),
+            };
+            let refusal = failure?.refusal(generation, now)?;
+            (now < refusal.redial_at + REFUSAL_GRACE).then(|| (address.clone(), refusal.error.reason))
         };
         let refusals: SortedMap<_, _> = lock(&self.node_connections).iter().filter_map(refusal).collect();
         let (address, reason) = refusals.first_key_value()?;
@@ -201,9 +207,9 @@ impl Connections {
             let Some(found) = slot.try_lock().ok().and_then(|connection| connection.node) else {
                 return true;
             };
-            let mut expected =
-                members.members.iter().filter(|member| member.address.as_ref() == Some(address));
-            let is_wrong = expected.clone().next().is_some() && expected.all(|member| member.node != found);
+            let at_address =
+                || members.members.iter().filter(|member| member.address.as_ref() == Some(address));
+            let is_wrong = at_address().next().is_some() && at_address().all(|member| member.node != found);
             !is_wrong && !members.removed.contains(&found)
         });
     }

@@ -1,6 +1,6 @@
 //! Discovery: a client that is in use asks for the members every few seconds, in the background.
 //!
-//! Any node answers from its own state, so this needs no leader. The question follows another request, so an idle client
+//! Any node answers from its own state, so this needs no leader. This request follows another one, so an idle client
 //! sends nothing.
 
 use core::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::base::time;
 use crate::node::{Reply, Request};
 use crate::quic::task::spawn;
 
-/// Time between two questions, and the time limit for each.
+/// Time between two requests, and the time limit for each.
 const INTERVAL: Duration = Duration::from_secs(3);
 
 impl Client {
@@ -25,9 +25,11 @@ impl Client {
         let next = &self.shared.discovers_at;
         let due = next.load(Ordering::Relaxed);
         let after = (now + INTERVAL).as_nanos();
-        if now.as_nanos() < due
-            || next.compare_exchange(due, after, Ordering::Relaxed, Ordering::Relaxed).is_err()
-        {
+        if now.as_nanos() < due {
+            return;
+        }
+        let is_claimed = next.compare_exchange(due, after, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        if !is_claimed {
             return;
         }
         let shared = Arc::clone(&self.shared);

@@ -24,7 +24,11 @@ impl<T: Clone> Events<T> {
     }
 
     pub(super) fn subscribe(&self) -> broadcast::Receiver<T> {
-        lock(&self.0).as_ref().map_or_else(|| broadcast::channel(1).1, broadcast::Sender::subscribe)
+        match &*lock(&self.0) {
+            Some(sender) => sender.subscribe(),
+            // A receiver whose sender is dropped reports the channel as closed.
+            None => broadcast::Sender::new(1).subscribe(),
+        }
     }
 
     /// Lets present and future subscribers get `RecvError::Closed`.

@@ -1,6 +1,6 @@
-//! Sends the questions of all producers and consumers of a manager, with one [`Channel`] for each node and direction.
+//! Sends the requests of all producers and consumers of a manager, with one [`Channel`] for each node and direction.
 //!
-//! Below the feature level of exchanges, each question is a request of its own.
+//! Below the feature level of exchanges, each request is sent alone.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -30,11 +30,14 @@ pub(super) struct Exchanges {
     client: Client,
     /// The runtime of the manager. That of a caller may end before it.
     runtime: Handle,
-    links: Mutex<SortedMap<(Direction, PeerName), Running>>,
+    links: Mutex<SortedMap<(Direction, PeerName), RunningLink>>,
 }
 
 /// A channel with its task.
-type Running = (Arc<Link>, AbortHandle);
+struct RunningLink {
+    link: Arc<Link>,
+    task: AbortHandle,
+}
 
 /// A channel, and the callers that wait for it.
 pub(super) struct Link {
@@ -49,7 +52,7 @@ struct State {
     progressed: Option<Instant>,
 }
 
-/// A question on its way, which resolves to its outcome. Dropping it withdraws the question.
+/// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
 pub(super) struct Ticket {
     link: Arc<Link>,
     outcome: oneshot::Receiver<Outcome>,
@@ -74,9 +77,9 @@ impl Exchanges {
             let state = Mutex::new(State { channel, callers: SortedMap::new(), progressed: None });
             let link = Arc::new(Link { state, wakes_task: Notify::new() });
             let run = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
-            (link, self.client.spawn(&self.runtime, run))
+            RunningLink { link, task: self.client.spawn(&self.runtime, run) }
         };
-        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).0)
+        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).link)
     }
 
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
@@ -85,7 +88,7 @@ impl Exchanges {
         whole.max(self.client.progressed_at(address, Traffic::Exchanges(Direction::Read)))
     }
 
-    /// Sends a question to a node once, in an exchange or alone.
+    /// Sends a request to a node once, in an exchange or alone.
     pub(super) fn send(
         &self,
         address: &PeerName,
@@ -123,15 +126,16 @@ impl Exchanges {
 
 impl Drop for Exchanges {
     fn drop(&mut self) {
-        for (_, task) in unpoisoned(self.links.get_mut()).values() {
-            task.abort();
+        for running in unpoisoned(self.links.get_mut()).values() {
+            running.task.abort();
         }
     }
 }
 
 impl State {
     fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
-        if outcome.1.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
+        let (_, result) = &outcome;
+        if result.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
             self.progressed = Some(Instant::now());
         }
         // The caller may have given up.
@@ -140,10 +144,14 @@ impl State {
 }
 
 impl Link {
-    /// Returns the size of the window in bytes, and whether it has room for reading ahead.
-    pub(super) fn window(&self) -> (usize, bool) {
-        let state = lock(&self.state);
-        (state.channel.limit(), state.channel.has_room())
+    /// Returns the size of the window.
+    pub(super) fn window_bytes(&self) -> usize {
+        lock(&self.state).channel.limit()
+    }
+
+    /// Returns whether the window has capacity for reading ahead.
+    pub(super) fn can_read_ahead(&self) -> bool {
+        lock(&self.state).channel.has_room()
     }
 
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
@@ -157,14 +165,17 @@ impl Link {
                 Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
                 Some(dialed) = async { Some(dial.as_mut()?.await) } => {
                     dial = None;
-                    is_dialed = dialed.inspect_err(|failure| self.change(|it| it.fail_queued(failure))).is_ok();
+                    match dialed {
+                        Ok(()) => is_dialed = true,
+                        Err(failure) => self.change(|channel| channel.fail_queued(&failure)),
+                    }
                 }
                 () = self.wakes_task.notified() => {}
                 () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
             }
-            // Callers that were woken together ask together.
+            // Callers that were woken together share an exchange.
             yield_now().await;
-            // Questions wait for a connection in the queue, from which they can still be withdrawn.
+            // Requests wait for a connection in the queue, from which they can still be withdrawn.
             if dial.is_none() && !is_dialed && lock(&self.state).channel.has_queued() {
                 dial = client.dial(&address, Traffic::Exchanges(direction));
             }
@@ -206,15 +217,20 @@ impl Ticket {
     /// Drops all but the last `kept` records of a batch, unless it was sent. Returns whether it was not.
     pub(super) fn keep_last(&self, kept: usize) -> bool {
         let Some(RequestPath::Tagged(tag)) = self.way else { return false };
-        lock(&self.link.state).channel.unsent_payload(tag).map(|payload| payload.keep_last(kept)).is_some()
+        let mut state = lock(&self.link.state);
+        let Some(payload) = state.channel.unsent_payload(tag) else { return false };
+        payload.keep_last(kept);
+        true
     }
 
     /// Takes the outcome, if it has arrived.
     pub(super) fn outcome(&mut self) -> Option<Outcome> {
-        self.outcome.try_recv().ok().inspect(|_| self.way = None)
+        let outcome = self.outcome.try_recv().ok()?;
+        self.way = None;
+        Some(outcome)
     }
 
-    /// Withdraws the question. Returns whether it certainly was not sent.
+    /// Withdraws the request. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.way.take() {
             Some(RequestPath::Tagged(tag)) => {

@@ -49,7 +49,8 @@ impl Expectations {
         let listening = async {
             sleep(HEAD_START).await;
             let connection = dial(endpoint, &local.listening, cluster).await.ok()?;
-            (identify(&connection, cluster).ok()?.caller == Caller::Node(local.node)).then_some(connection)
+            let identity = identify(&connection, cluster).ok()?;
+            (identity.caller == Caller::Node(local.node)).then_some(connection)
         };
         let connection = tokio::select! {
             biased;
@@ -72,7 +73,10 @@ impl Expectations {
             Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),
         };
         let Some(expected) = self.lineage else { return Ok(()) };
-        let Some(found) = found.filter(|found| !found.continues(&expected)) else { return Ok(()) };
+        let Some(found) = found else { return Ok(()) };
+        if found.continues(&expected) {
+            return Ok(());
+        }
         let reason = format!(
             "it belongs to another cluster of the same name and CA: its lineage is {found}, and this client was started \
              with {expected}; check the address, or get the files of that cluster and restart the client"

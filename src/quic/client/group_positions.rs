@@ -82,7 +82,10 @@ impl GroupPositions {
     /// Fails like [`GroupPositions::list`].
     pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
         let entries = self.map().range(self.keys.positions()).await?;
-        let numbered = entries.iter().filter_map(|(key, entry)| Some((GroupKeys::parse(key)?.2, entry)));
+        let numbered = entries.iter().filter_map(|(key, entry)| {
+            let (_, _, number) = GroupKeys::parse(key)?;
+            Some((number, entry))
+        });
         numbered.map(|(number, entry)| Ok((number, self.keys.decode_position(&entry.value)?))).collect()
     }
 

@@ -149,18 +149,18 @@ impl ClusterHealth {
     pub fn is_healthy(&self) -> bool {
         let is_well =
             |it: &MemberHealth| it.not_ready.is_none() && it.problems.is_empty() && it.alarms.is_empty();
-        self.leader.is_some()
-            && self.members.iter().all(is_well)
-            && self.suspended.is_empty()
-            && self.leaderless + self.under_replicated == 0
-            && !self.has_clock_skew()
+        let are_members_healthy =
+            self.members.iter().all(is_well) && self.suspended.is_empty() && !self.has_clock_skew();
+        let are_partitions_healthy = self.leaderless == 0 && self.under_replicated == 0;
+        self.leader.is_some() && are_members_healthy && are_partitions_healthy
     }
 
     /// Returns whether the wall clocks of two members differ by five minutes or more, so that they disagree about certificates.
     #[must_use]
     pub fn has_clock_skew(&self) -> bool {
         let clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
-        clocks().max().zip(clocks().min()).is_some_and(|(most, least)| most - least >= CLOCK_SKEW_MAX)
+        let Some(earliest) = clocks().min() else { return false };
+        clocks().any(|clock| clock - earliest >= CLOCK_SKEW_MAX)
     }
 }
 
@@ -201,7 +201,7 @@ impl Client {
         let has_leader = is_from_leader(&listed);
         // This read comes last, so that no answer is newer than the ISRs.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
-        let leader = listed.leader.filter(|_| metadata.is_some());
+        let leader = if metadata.is_some() { listed.leader } else { None };
         let mut members = Vec::new();
         let mut pending_joins = Vec::new();
         let mut ready = Ready::new();
@@ -366,7 +366,9 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
         for (partition, record) in (0..).zip(&topic.partitions) {
-            under_replicated += usize::from(racks.is_under_replicated(record, topic.spec.replicas));
+            if racks.is_under_replicated(record, topic.spec.replicas) {
+                under_replicated += 1;
+            }
             if let Some(Crowding { rack, replicas }) = racks.crowding(record.settled()) {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });

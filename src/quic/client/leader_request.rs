@@ -1,4 +1,4 @@
-//! Sends a question to the leader of a partition, and retries until it is answered or times out.
+//! Sends a request to the leader of a partition, and retries until it is answered or times out.
 //!
 //! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends with its answer, its connection or its
 //! leader.
@@ -6,8 +6,8 @@
 //! The client's metadata may be stale. So a request refreshes it before it reports an unknown topic or partition, and follows a
 //! topic that was recreated. It fails instead if it was meant for the old topic, or may have changed it.
 //!
-//! A partition that refuses requests must cost next to nothing. So the pause between attempts doubles, until the metadata shows a
-//! change. A batch is not sent while the metadata shows too few in-sync replicas, and after a refusal, a small question first
+//! A partition that refuses requests must cost next to nothing. So the backoff between attempts doubles, until the metadata shows a
+//! change. A batch is not sent while the metadata shows too few in-sync replicas, and after a refusal, a small request first
 //! asks whether the leader would accept it.
 
 use core::time::Duration;
@@ -65,12 +65,18 @@ impl Target {
     }
 
     fn situation(&self) -> Situation {
-        (self.route().ok(), self.shortage().is_some())
+        Situation { route: self.route().ok(), lacks_replicas: self.shortage().is_some() }
     }
 }
 
-/// What the metadata shows of a partition: its leader, and whether too few replicas are in sync.
-type Situation = (Option<Route>, bool);
+/// What the metadata shows of a partition.
+#[derive(Default, PartialEq)]
+struct Situation {
+    /// `None` without a leader.
+    route: Option<Route>,
+    /// Whether too few replicas are in sync.
+    lacks_replicas: bool,
+}
 
 /// The log for which a request is meant. By default, that is the current log of the topic, under any leader.
 #[derive(Clone, Copy, Default)]
@@ -99,7 +105,7 @@ pub(super) struct RequestOutcome {
 /// A request in progress.
 pub(super) struct LeaderRequest {
     question: Question,
-    /// The records, if the question appends a batch.
+    /// The records, if the request appends a batch.
     payload: Option<Payload>,
     expected: Expected,
     call: PartitionCall,
@@ -107,7 +113,7 @@ pub(super) struct LeaderRequest {
     state: State,
     /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
     checks_at: Instant,
-    /// Length of the last pause; zero until an attempt has failed.
+    /// Length of the last backoff; zero until an attempt has failed.
     pause: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
     is_refused: bool,
@@ -138,7 +144,7 @@ pub(super) struct NewBatch {
 }
 
 impl LeaderRequest {
-    /// Sends the first attempt of a question that is safe to repeat.
+    /// Sends the first attempt of a request that is safe to repeat.
     pub(super) fn begin(
         target: &Target,
         expected: Expected,
@@ -150,7 +156,7 @@ impl LeaderRequest {
         request
     }
 
-    /// Sends the first attempt of a question that appends a batch.
+    /// Sends the first attempt of a request that appends a batch.
     pub(super) fn begin_batch(
         target: &Target,
         question: Question,
@@ -172,19 +178,16 @@ impl LeaderRequest {
     ) -> LeaderRequest {
         let call = PartitionCall::new(&question.plain(), until, repeats_for);
         let now = Instant::now();
-        let state = State::Pausing(now, Situation::default());
-        let checks_at = now;
-        let (payload, route, pause, is_refused) = Default::default();
         LeaderRequest {
             question,
-            payload,
+            payload: None,
             expected,
             call,
-            route,
-            state,
-            checks_at,
-            pause,
-            is_refused,
+            route: None,
+            state: State::Pausing(now, Situation::default()),
+            checks_at: now,
+            pause: Duration::ZERO,
+            is_refused: false,
             unconfirmed_since: Some(now),
         }
     }
@@ -210,7 +213,8 @@ impl LeaderRequest {
             return self.continue_with(target, None, result);
         }
         if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
-            return self.state = State::Ended(None, Err(unanswered));
+            self.state = State::Ended(None, Err(unanswered));
+            return;
         }
         let is_alone = !target.partitions.has_exchanges();
         let error = match target.route() {
@@ -232,7 +236,8 @@ impl LeaderRequest {
             && let Some(began) = self.unconfirmed_since.take()
         {
             self.pause = self.pause.max(BACKOFF.min);
-            return self.state = State::Refreshing(began);
+            self.state = State::Refreshing(began);
+            return;
         }
         let result = self.call.not_sent(error).map(Err);
         self.continue_with(target, None, result);
@@ -248,12 +253,13 @@ impl LeaderRequest {
         self.expected.partition.or(tried)
     }
 
-    /// Sends the question to a leader, unless that would refuse it.
+    /// Sends the request to a leader, unless that would refuse it.
     fn send(&mut self, target: &Target, route: Route, before: Option<Stamp>, is_alone: bool) {
         let acks = self.question.produce().map(|produce| produce.acks);
         // The leader can still confirm a batch that it has committed.
         if acks == Some(Acks::All)
-            && let Some(shortage) = target.shortage().filter(|_| self.call.certain_failure().is_some())
+            && let Some(shortage) = target.shortage()
+            && self.call.certain_failure().is_some()
         {
             self.call.held_back(&shortage);
             return self.continue_with(target, None, None);
@@ -264,11 +270,11 @@ impl LeaderRequest {
             let addressed = Addressed { partition: route.partition, epoch: route.epoch, question };
             target.partitions.exchanges().send(&route.address, addressed, payload, is_alone)
         };
-        self.state = match acks
-            .filter(|_| self.is_refused && bytes > SMALL_BYTES && target.partitions.has_fencing())
-        {
-            Some(acks) => State::Probing(send(Question::Admits(acks, saturating_u32(bytes)), None)),
-            None => State::Waiting(send(self.question.clone().after(before), self.payload.clone())),
+        let needs_probe = self.is_refused && bytes > SMALL_BYTES && target.partitions.has_fencing();
+        self.state = if needs_probe && let Some(acks) = acks {
+            State::Probing(send(Question::Admits(acks, saturating_u32(bytes)), None))
+        } else {
+            State::Waiting(send(self.question.clone().after(before), self.payload.clone()))
         };
         self.checks_at = Instant::now() + CHECK_INTERVAL;
         self.route = Some(route);
@@ -286,17 +292,20 @@ impl LeaderRequest {
             None => {
                 let situation = target.situation();
                 // The metadata may have named another leader while the attempt was on its way.
-                let is_new = situation.0.is_some()
-                    && self.route.is_some()
-                    && situation.0 != self.route
-                    && !situation.1;
-                self.pause = if is_new { BACKOFF.min } else { BACKOFF.after(self.pause) };
+                let has_new_leader =
+                    situation.route.is_some() && self.route.is_some() && situation.route != self.route;
+                self.pause = if has_new_leader && !situation.lacks_replicas {
+                    BACKOFF.min
+                } else {
+                    BACKOFF.after(self.pause)
+                };
                 State::Pausing(Instant::now() + self.pause, situation)
             }
         };
     }
 
-    fn answered(&mut self, target: &Target, (cluster, mut outcome): Outcome) {
+    fn answered(&mut self, target: &Target, outcome: Outcome) {
+        let (cluster, mut outcome) = outcome;
         if matches!(self.state, State::Probing(_)) {
             outcome = match outcome {
                 Ok(Reply::Told(Ok(_))) => {
@@ -331,7 +340,7 @@ impl LeaderRequest {
         Ok(())
     }
 
-    /// Waits for the next event of the request, such as an answer or the end of a pause. This is cancel safe.
+    /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
     pub(super) async fn advance(
         &mut self,
         target: &Target,
@@ -374,18 +383,26 @@ impl LeaderRequest {
         let progressed = |route: &Route| target.partitions.exchanges().progressed(&route.address);
         // A deletion does not wait behind other records, but for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
-        if let Some(patience) = patience.filter(|_| !is_deletion)
+        if !is_deletion
+            && let Some(patience) = patience
             && let Some(progressed) = self.route.as_ref().and_then(progressed)
         {
             self.call.extend(client.now() + patience - progressed.elapsed());
         }
-        let why = match (target.route().ok() == self.route, self.call.deadline() <= client.now()) {
-            (true, false) => return Ok(()),
-            (true, true) => "no answer in time",
-            (false, _) => LEADER_CHANGED,
-        };
-        if let (Some(route), Some(_), true) = (&self.route, patience, self.call.deadline() <= client.now()) {
-            let why = target.shortage().filter(|_| is_deletion).map_or(why.to_owned(), |it| it.to_string());
+        let has_same_leader = target.route().ok() == self.route;
+        if has_same_leader && client.now() < self.call.deadline() {
+            return Ok(());
+        }
+        let why = if has_same_leader { "no answer in time" } else { LEADER_CHANGED };
+        if patience.is_some()
+            && self.call.deadline() <= client.now()
+            && let Some(route) = &self.route
+        {
+            let why = if is_deletion && let Some(shortage) = target.shortage() {
+                shortage.to_string()
+            } else {
+                why.to_owned()
+            };
             return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
         }
         let outcome = withdrawn(ticket, why);
@@ -398,9 +415,10 @@ impl LeaderRequest {
     pub(super) fn resume(&mut self, target: &Target, before: Option<Stamp>) -> bool {
         if let State::Waiting(ticket) = &mut self.state {
             let is_outdated = target.route().ok() != self.route;
-            if let Some(outcome) =
-                ticket.outcome().or_else(|| is_outdated.then(|| withdrawn(ticket, LEADER_CHANGED)))
-            {
+            if let Some(outcome) = ticket.outcome() {
+                self.answered(target, outcome);
+            } else if is_outdated {
+                let outcome = withdrawn(ticket, LEADER_CHANGED);
                 self.answered(target, outcome);
             }
         }
@@ -420,12 +438,16 @@ impl LeaderRequest {
         }
         let reason = self.call.certain_failure()?;
         match &self.state {
-            State::Waiting(ticket) if !ticket.keep_last(kept) => return None,
-            State::Ended(..) => return None,
-            State::Waiting(_) | State::Probing(_) | State::Pausing(..) | State::Refreshing(_) => {
-                self.payload.as_mut()?.keep_last(kept)
+            State::Waiting(ticket) => {
+                let is_unsent = ticket.keep_last(kept);
+                if !is_unsent {
+                    return None;
+                }
             }
+            State::Ended(..) => return None,
+            State::Probing(_) | State::Pausing(..) | State::Refreshing(_) => {}
         }
+        self.payload.as_mut()?.keep_last(kept);
         Some(if self.pause.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
     }
 

@@ -130,7 +130,9 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
     // A slow renewal stays in flight beside the next one, which may be just as slow.
     let mut renewals = Vec::new();
     let mut repeats_at = client.now();
-    while let Some(until) = session.time().until().filter(|until| client.now() < *until) {
+    while let Some(until) = session.time().until()
+        && client.now() < until
+    {
         // Each command of the session renews it, too.
         let time = session.time();
         if client.now() < time.due() {
@@ -209,7 +211,9 @@ impl Lease {
     /// Returns how long the lease remains valid without another renewal, or `None` if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
-        self.valid_for().filter(|_| !self.session.client().has_reached(Stage::Draining))
+        let remaining = self.valid_for()?;
+        let is_draining = self.session.client().has_reached(Stage::Draining);
+        if is_draining { None } else { Some(remaining) }
     }
 
     /// Returns the same, but ignores a shutdown.
@@ -218,7 +222,8 @@ impl Lease {
             return None;
         }
         let until = self.session.time().until()?;
-        Some(until.saturating_since(self.session.client().now())).filter(|remaining| !remaining.is_zero())
+        let remaining = until.saturating_since(self.session.client().now());
+        (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Waits until the lease is lost or ended.

@@ -99,7 +99,7 @@ impl Client {
         let mut entries = page.entries;
         while let Some(next) = page.next {
             // Below feature level 5, the store has no history until its first transaction.
-            let at = Some(page.at).filter(|at| *at > LogIndex::default());
+            let at = (page.at > LogIndex::default()).then_some(page.at);
             let scan = Scan { at, ..Scan::of(range.clone().starting_at(next)) };
             page = self.scan(scan).await?;
             entries.append(&mut page.entries);

@@ -36,9 +36,10 @@ pub(super) enum Traffic {
 
 impl Traffic {
     pub(super) fn of(request: &Request) -> Traffic {
-        match (request.direction(), matches!(request, Request::Ask { .. })) {
-            (Some(direction), false) => Traffic::Exchanges(direction),
-            (Some(Direction::Read), true) => Traffic::LongPolls,
+        let is_single = matches!(request, Request::Ask { .. });
+        match request.direction() {
+            Some(direction) if !is_single => Traffic::Exchanges(direction),
+            Some(Direction::Read) => Traffic::LongPolls,
             _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
             _ => Traffic::Requests,
         }
@@ -75,11 +76,18 @@ pub(super) struct FailedDial {
     pub(super) error: DialError,
 }
 
+/// A node's refusal of the client's certificate.
+pub(super) struct Refusal {
+    /// Earliest time of the next dial.
+    pub(super) redial_at: Instant,
+    pub(super) error: DialError,
+}
+
 impl FailedDial {
-    /// Returns the earliest time of the next dial and the reason, if the node has refused this generation before a time.
-    pub(super) fn refusal(self, generation: u64, before: Instant) -> Option<(Instant, DialError)> {
+    /// Returns the refusal, if the node has refused this generation before a time.
+    pub(super) fn refusal(self, generation: u64, before: Instant) -> Option<Refusal> {
         let is_refused = self.error.is_refused && self.generation == generation && self.ended <= before;
-        is_refused.then_some((self.ended + REFUSED_PAUSE, self.error))
+        is_refused.then_some(Refusal { redial_at: self.ended + REFUSED_PAUSE, error: self.error })
     }
 }
 
@@ -114,11 +122,11 @@ impl NodeConnection {
     /// Picks the least loaded stream for long polls, or opens another one.
     async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
         self.news.retain(RequestStream::is_open);
-        let free = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
-        if let Some(free) =
-            free.filter(|free| self.news.len() >= LONG_POLL_STREAMS_MAX || free.waiting() == 0)
+        let least_loaded = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
+        if let Some(stream) = least_loaded
+            && (self.news.len() >= LONG_POLL_STREAMS_MAX || stream.waiting() == 0)
         {
-            return Ok(free.clone());
+            return Ok(stream.clone());
         }
         let next = first.open_another(0).await?;
         self.news.push(next.clone());
@@ -127,8 +135,8 @@ impl NodeConnection {
 }
 
 impl From<DialError> for Failure {
-    fn from(DialError { reason, is_refused }: DialError) -> Failure {
-        if is_refused { Failure::Refused(reason) } else { Failure::NotSent(reason) }
+    fn from(error: DialError) -> Failure {
+        if error.is_refused { Failure::Refused(error.reason) } else { Failure::NotSent(error.reason) }
     }
 }
 

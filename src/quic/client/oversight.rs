@@ -17,7 +17,7 @@ use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector}
 use crate::node::Request;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery};
 
-/// Pause before the leader is asked again whether sessions have left its table.
+/// Delay before the leader is asked again whether sessions have left its table.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// A session and what it holds, returned by [`Client::sessions`].
@@ -57,6 +57,13 @@ pub struct SessionPlace {
 /// The keys of the holders of each lock or election that was read, by the prefix of its queue.
 type Holders = SortedMap<String, Vec<Bytes>>;
 
+/// A position in the ephemeral keys, which are ordered by their sessions.
+#[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
+struct KeyCursor {
+    session: LogIndex,
+    key: Bytes,
+}
+
 /// # The sessions of others
 ///
 /// These methods need an operator certificate, and ignore the client's prefix. See `docs/operate/access.md#sessions`.
@@ -94,7 +101,9 @@ impl Client {
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
         for some in ids.chunks(SESSIONS_PER_PAGE) {
             client.change_access(ACCESS_CHANGES, Request::end_sessions(some.to_vec(), release)).await?;
-            if let (Release::UnsafeImmediate, Some(last)) = (release, some.last()) {
+            if matches!(release, Release::UnsafeImmediate)
+                && let Some(last) = some.last()
+            {
                 client.wait_for_release(*last).await?;
             }
         }
@@ -141,20 +150,23 @@ impl Client {
 
     /// Adds the ephemeral keys to sessions.
     async fn read_held(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
-        let mut from = (LogIndex::default(), Bytes::new());
+        let mut cursor = KeyCursor::default();
         let mut holders = Holders::new();
-        while let (Some(first), Some(last)) = (sessions.first(), sessions.last()) {
-            let (first, key) = from.max((first.id, Bytes::new()));
+        while let Some(first) = sessions.first()
+            && let Some(last) = sessions.last()
+        {
+            let start = cursor.max(KeyCursor { session: first.id, key: Bytes::new() });
             let page: Vec<(LogIndex, Bytes)> =
-                self.ask_map(&Query::Held { sessions: first..=last.id, from: key }).await?;
+                self.ask_map(&Query::Held { sessions: start.session..=last.id, from: start.key }).await?;
             let Some((id, key)) = page.last() else { break };
-            from = (*id, [key, &[0][..]].concat().into());
+            // A key followed by a zero byte is its immediate successor.
+            cursor = KeyCursor { session: *id, key: [key, &[0][..]].concat().into() };
             for (id, key) in page {
                 if let Ok(position) = sessions.binary_search_by_key(&id, |session| session.id) {
                     self.add_key(&mut sessions[position], key, &mut holders).await?;
                 }
             }
-            let done = sessions.partition_point(|session| session.id < from.0);
+            let done = sessions.partition_point(|session| session.id < cursor.session);
             sessions = &mut sessions[done..];
         }
         Ok(())
@@ -184,8 +196,11 @@ impl Client {
 
     async fn holders(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
         let entries = self.in_order(queue, name).await?;
-        let sharing =
-            entries.iter().take_while(|(key, entry)| queue == Queue::Lock && shares(key, entry)).count();
+        let sharing = if queue == Queue::Lock {
+            entries.iter().take_while(|(key, entry)| shares(key, entry)).count()
+        } else {
+            0
+        };
         Ok(entries.into_iter().take(sharing.max(1)).map(|(key, _)| key).collect())
     }
 }

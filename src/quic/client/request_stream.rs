@@ -25,7 +25,7 @@ use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireE
 
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// Time limit for receiving the next piece of an answer that has begun.
+/// Time limit for receiving the next chunk of an answer that has begun.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
@@ -115,7 +115,8 @@ impl RequestStream {
 
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
     pub(super) fn refusal(&self) -> Option<DialError> {
-        self.connection().close_reason().filter(was_rejected_for_certificate).as_ref().map(dial_error)
+        let error = self.connection().close_reason()?;
+        was_rejected_for_certificate(&error).then(|| dial_error(&error))
     }
 
     async fn open_on(path: Arc<Path>, priority: i32) -> Result<RequestStream, DialError> {
@@ -195,8 +196,10 @@ impl RequestStream {
 
     /// Returns the failure of a request that the node has not read.
     fn unsent(&self) -> Failure {
-        self.refusal()
-            .map_or_else(|| Failure::NotSent(self.why_lost()), |refusal| Failure::Refused(refusal.reason))
+        match self.refusal() {
+            Some(refusal) => Failure::Refused(refusal.reason),
+            None => Failure::NotSent(self.why_lost()),
+        }
     }
 
     fn why_lost(&self) -> String {
@@ -235,7 +238,7 @@ impl Shared {
         pending.frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
     }
 
-    /// Checks whether a new caller has to wait for [room](Self::room).
+    /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
     fn must_wait(&self) -> bool {
         self.is_full() || self.turn.try_lock().is_err()
     }

@@ -120,9 +120,10 @@ impl ClientSession {
         let session = ClientSession { ending: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
-                if session.time().is_long_over(session.client.now())
-                    || session.try_release(&held).await.is_ok()
-                {
+                if session.time().is_long_over(session.client.now()) {
+                    return;
+                }
+                if session.try_release(&held).await.is_ok() {
                     return;
                 }
                 sleep(DENIED_PAUSE).await;
@@ -273,7 +274,7 @@ impl ClientSession {
                     .to_owned(),
             )),
             Err(error) if waits => Err(error),
-            // Without a wait, what was left is only to tidy up.
+            // Without a wait, the remaining steps are only cleanup.
             Ok(()) | Err(_) => Ok(was_there),
         }
     }
@@ -292,7 +293,9 @@ impl ClientSession {
             } else if let Some(query) = place.query() {
                 let answer = |answer: &Answered| Ok(((), place.answered(answer.applied, &answer.answer)?));
                 let answered = self.client.ask_map_for(&query, answer);
-                if let (Query::Watch { .. }, Some(patience)) = (&query, patience) {
+                if matches!(query, Query::Watch { .. })
+                    && let Some(patience) = patience
+                {
                     let until = *gives_up.get_or_insert_with(|| TokioInstant::now() + patience);
                     timeout_at(until, answered).await.map_err(|_| ClientError::NotFree)?
                 } else {
@@ -304,7 +307,9 @@ impl ClientSession {
             match answered {
                 // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
-                    self.is_valid().then_some(()).ok_or(ClientError::LeaseLost)?;
+                    if !self.is_valid() {
+                        return Err(ClientError::LeaseLost);
+                    }
                     sleep(PAUSE).await;
                 }
                 answered => answered?,
@@ -354,10 +359,15 @@ impl Client {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
-                let client = self.clone();
-                let numbers = Arc::new(Mutex::new(numbers));
-                let (turn, freed) = Default::default();
-                Ok(ClientSession { ending: None, client, id, numbers, turn, freed, is_releasing: false })
+                Ok(ClientSession {
+                    ending: None,
+                    client: self.clone(),
+                    id,
+                    numbers: Arc::new(Mutex::new(numbers)),
+                    turn: Arc::default(),
+                    freed: Arc::default(),
+                    is_releasing: false,
+                })
             }
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
             (other, _) => Err(ClientError::unexpected(&other)),

@@ -139,8 +139,12 @@ pub(crate) struct WeakClient(Weak<Shared>);
 
 impl WeakClient {
     pub(crate) fn upgrade(&self) -> Option<Client> {
-        let namespace = Namespace::default();
-        let patience = super::DEFAULT_TIMEOUT;
-        self.0.upgrade().map(|shared| Client { shared, namespace, patience, operation: None })
+        let shared = self.0.upgrade()?;
+        Some(Client {
+            shared,
+            namespace: Namespace::default(),
+            patience: super::DEFAULT_TIMEOUT,
+            operation: None,
+        })
     }
 }

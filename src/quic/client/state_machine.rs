@@ -87,7 +87,9 @@ impl Client {
             if status.snapshot >= wanted {
                 return Ok(status.snapshot);
             }
-            if let Some(index) = unreadable.filter(|index| *index >= wanted) {
+            if let Some(index) = unreadable
+                && index >= wanted
+            {
                 return Err(ClientError::StateUnreadable(index));
             }
             sleep(PAUSE).await;

@@ -20,7 +20,7 @@ use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::token::{JoinToken, Secret, authority_hash};
 use crate::raft::Step;
 
-/// Pause before the leader is asked again whether a change is applied.
+/// Delay before the leader is asked again whether a change is applied.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The reason why a request about join tokens failed.
@@ -127,7 +127,9 @@ impl Client {
         let first = waiting.first().map(|(node, _)| *node);
         let credentials = self.credentials();
         waiting.retain(|(_, open)| authority.root_for(open.authority, &credentials).is_some());
-        if let (Some(node), true) = (first, waiting.is_empty()) {
+        if waiting.is_empty()
+            && let Some(node) = first
+        {
             return Err(TokenError::OtherAuthority(node));
         }
         let client = self.begin_operation().await?;
@@ -235,7 +237,7 @@ impl Client {
         while Instant::now() < until {
             let reply = client.carry_out(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
-            // An earlier version passes the question to its state machine.
+            // An earlier version passes the request to its state machine.
             match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(PAUSE).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),

@@ -251,10 +251,10 @@ impl<T: Messages> TypedClient<'_, T> {
             let (needed, in_force) = match decode_done(&answer) {
                 Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
                 Ok(CommandResult::TooEarly(in_force)) => (T::version_for(command), in_force),
-                Ok(CommandResult::NoMachine) => self
-                    .version_without_machine()
-                    .await
-                    .map(|version| (T::version_for(command).max(version.saturating_add(1)), version))?,
+                Ok(CommandResult::NoMachine) => {
+                    let in_force = self.version_without_machine().await?;
+                    (T::version_for(command).max(in_force.saturating_add(1)), in_force)
+                }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
                     return Err(unfit(&applied("cannot be encoded"), &reason));

@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     fn holder(last: u8) -> QuotaKey {
-        (Caller::Client, IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)))
+        QuotaKey { caller: Caller::Client, address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)) }
     }
 
     /// Makes reservations of 1 until this holder gets no more.
@@ -281,7 +281,7 @@ mod tests {
     fn operators_and_clients_on_one_address_have_separate_shares() {
         let quota = Quota::new(4, Gauge::noop());
         let _clients = take_all(&quota, 1);
-        let mut operator = quota.reservation_for((Caller::Operator, holder(1).1));
+        let mut operator = quota.reservation_for(QuotaKey { caller: Caller::Operator, ..holder(1) });
         assert!(operator.try_grow(2), "clients hold two");
         assert!(!operator.try_grow(1));
     }

@@ -329,7 +329,7 @@ mod tests {
             ("localhost:9093", "127.0.0.1:9093", "127.0.0.1:9093"),
         ] {
             let found = found.split(' ').map(|address| address.parse().unwrap());
-            assert_eq!(listening(&name.parse().unwrap(), found), listens.parse().ok(), "{name}");
+            assert_eq!(bind_address(&name.parse().unwrap(), found), listens.parse().ok(), "{name}");
         }
     }
 }

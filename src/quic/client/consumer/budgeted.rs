@@ -37,10 +37,12 @@ impl Consumer {
         self.check_open().await?;
         self.stopped = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
-        let mut bytes = match self.last_bytes {
-            _ if !has_backlog => 0,
-            0 => share.expected(),
-            last => last,
+        let mut bytes = if !has_backlog {
+            0
+        } else if self.last_bytes == 0 {
+            share.expected()
+        } else {
+            self.last_bytes
         };
         loop {
             let mut reservation = share.reserve(bytes).await;
@@ -71,7 +73,7 @@ impl Consumer {
         }
         let own = self.reader.offset();
         let question = Question::Epoch(Consume { from: own.unwrap_or_default(), ..next });
-        // The question must not tie the consumer to this topic, which may be recreated before its first read.
+        // The request must not tie the consumer to this topic, which may be recreated before its first read.
         let mut request = fetcher::begin(&self.target, Expected::default(), question);
         fetcher::wait(&self.target, &mut request).await?;
         match request.end().result {

@@ -27,6 +27,10 @@ use crate::quic::Route;
 use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::{Expected, LeaderRequest, RequestOutcome, Target};
 
+/// Number of ranges that are read ahead even if they exceed the window, and their maximum number.
+const PREFETCHES_MIN: usize = 2;
+const PREFETCHES_MAX: usize = 8 * PIECES;
+
 /// The requests in progress.
 #[derive(Default)]
 pub(super) struct Fetcher {
@@ -60,17 +64,23 @@ fn patience(target: &Target, question: &Question) -> Duration {
 
 /// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
 fn serves(earlier: &Question, question: &Question) -> bool {
-    let is_same = |(earlier, now): (&Consume, &Consume)| earlier.from == now.from && earlier.wait <= now.wait;
+    let Some(earlier_read) = earlier.consume() else { return false };
+    let Some(read) = question.consume() else { return false };
     discriminant(earlier) == discriminant(question)
-        && earlier.consume().zip(question.consume()).is_some_and(is_same)
+        && earlier_read.from == read.from
+        && earlier_read.wait <= read.wait
 }
 
 fn batches_of(request: &LeaderRequest) -> Option<&[Batch]> {
     if let Some(Ok(Answer::Consumed { batches, .. })) = request.result() { Some(batches) } else { None }
 }
 
+fn has_batches(request: &LeaderRequest) -> bool {
+    batches_of(request).is_some_and(|batches| !batches.is_empty())
+}
+
 impl Fetcher {
-    /// Returns the answer to a question. `checked` is the consumer's offset, if it reads on in a log that it has validated.
+    /// Returns the outcome of a read. `checked` is the consumer's offset, if it reads on in a log that it has validated.
     pub(super) async fn fetch(
         &mut self,
         target: &Target,
@@ -84,14 +94,17 @@ impl Fetcher {
             return Ok(ended);
         }
         self.ahead.clear();
-        if let Some(earlier) = self.next.as_mut().filter(|earlier| serves(earlier.question(), &question)) {
+        if let Some(earlier) = &mut self.next
+            && serves(earlier.question(), &question)
+        {
             wait(target, earlier).await?;
             // Any other result may be old.
-            if let Some(earlier) = self.next.take_if(|it| batches_of(it).is_some_and(|all| !all.is_empty())) {
+            if let Some(earlier) = self.next.take_if(|earlier| has_batches(earlier)) {
                 return Ok(earlier.end());
             }
         }
-        wait(target, self.next.insert(begin(target, Expected::partition(id), question))).await?;
+        let request = self.next.insert(begin(target, Expected::partition(id), question));
+        wait(target, request).await?;
         Ok(self.next.take().expect("it was just inserted").end())
     }
 
@@ -104,23 +117,19 @@ impl Fetcher {
         while let Some(ahead) = self.ahead.front_mut() {
             wait(target, &mut ahead.request).await?;
             let Some(batches) = batches_of(&ahead.request) else { break };
-            let Some(first) =
-                batches.first().filter(|_| batches.last().is_some_and(|last| from < last.end()))
-            else {
+            if batches.last().is_none_or(|last| last.end() <= from) {
                 self.ahead.pop_front();
                 continue;
-            };
-            if first.first <= from {
+            }
+            let first_offset = batches[0].first;
+            if first_offset <= from {
                 return Ok(self.ahead.pop_front().map(|ahead| ahead.request.end()));
             }
-            let gap = range(from, first.first, ahead.memory.bytes());
+            let gap = range(from, first_offset, ahead.memory.bytes());
             self.next.take_if(|earlier| *earlier.question() != gap);
-            wait(target, self.next.get_or_insert_with(|| begin(target, Expected::default(), gap))).await?;
-            return Ok(self
-                .next
-                .take()
-                .filter(|gap| batches_of(gap).is_some_and(|all| !all.is_empty()))
-                .map(LeaderRequest::end));
+            let request = self.next.get_or_insert_with(|| begin(target, Expected::default(), gap));
+            wait(target, request).await?;
+            return Ok(self.next.take().filter(has_batches).map(LeaderRequest::end));
         }
         Ok(None)
     }
@@ -136,23 +145,23 @@ impl Fetcher {
     ) {
         let Some(end) = last.last().map(Batch::end).filter(|end| *end < high_watermark) else { return };
         let link = target.partitions.exchanges().link(Direction::Read, &route.address);
-        let (limit, _) = link.window();
+        let limit = link.window_bytes();
         let batch_bytes =
             last.iter().map(|batch| batch.records.len()).sum::<usize>().div_ceil(last.len()).max(1);
         let batch_records =
             last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(to_u64(last.len()));
-        // Half a piece leaves room for larger records.
+        // Half a chunk leaves room for larger records.
         let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let bytes = batches * batch_bytes;
         let records = to_u64(batches) * batch_records;
         let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
         let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.bytes()).sum();
-        while from < high_watermark
-            && (held < limit || self.ahead.len() < 2)
-            && self.ahead.len() < 8 * PIECES
-            && link.window().1
-            && let Some(memory) = share.reserve_ahead(bytes)
-        {
+        while from < high_watermark && self.ahead.len() < PREFETCHES_MAX {
+            let is_window_filled = held >= limit && self.ahead.len() >= PREFETCHES_MIN;
+            if is_window_filled || !link.can_read_ahead() {
+                break;
+            }
+            let Some(memory) = share.reserve_ahead(bytes) else { break };
             let until = from.plus(records).min(high_watermark);
             let request =
                 begin(target, Expected::partition(Some(route.partition)), range(from, until, bytes));
@@ -163,7 +172,7 @@ impl Fetcher {
     }
 }
 
-/// Returns the question for a range that has about this many bytes.
+/// Returns the request for a range that has about this many bytes.
 fn range(from: Offset, until: Offset, bytes: usize) -> Question {
     let bytes = saturating_u32(2 * bytes);
     Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)

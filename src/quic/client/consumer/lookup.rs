@@ -87,11 +87,12 @@ impl Consumer {
     pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
         let time = WallSeconds(time.0.saturating_sub(1));
-        let part = match self.target.partitions.has_fencing() {
-            true => offsets_in(self.ask(Question::Search(time)).await?)?,
-            false => self.offsets().await?,
+        let range = if self.target.partitions.has_fencing() {
+            offsets_in(self.ask(Question::Search(time)).await?)?
+        } else {
+            self.offsets().await?
         };
-        self.bisect(part, |batch| time <= batch.time).await
+        self.bisect(range, |batch| time <= batch.time).await
     }
 
     /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
@@ -112,9 +113,11 @@ impl Consumer {
 
     async fn bisect(
         &mut self,
-        Offsets { start: mut low, high_watermark: mut high, .. }: Offsets,
+        range: Offsets,
         mut is_late_enough: impl FnMut(&Batch) -> bool,
     ) -> Result<Offset, ConsumeFailure> {
+        let mut low = range.start;
+        let mut high = range.high_watermark;
         while low < high {
             let from = Offset::new(low.value().midpoint(high.value()));
             let consume = Consume { from, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
@@ -219,7 +222,7 @@ impl Consumer {
         self.ask_in(None, question).await
     }
 
-    /// Sends a question about the partition of the position, if there is one. With an `epoch`, only that leader gets it.
+    /// Sends a request about the partition of the position, if there is one. With an `epoch`, only that leader gets it.
     async fn ask_in(
         &mut self,
         epoch: Option<LeaderEpoch>,
@@ -248,9 +251,10 @@ impl Consumer {
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
     fn is_replaced(&self, ended: &RequestOutcome) -> bool {
         let is_answered = matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_)));
-        let Some(own) = self.position().and_then(RecordPosition::cluster).filter(|_| is_answered) else {
+        if !is_answered {
             return matches!(ended.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
-        };
+        }
+        let Some(own) = self.position().and_then(RecordPosition::cluster) else { return false };
         match ended.cluster {
             Some(cluster) => cluster != own,
             None => !self.target.partitions.has_exchanges(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::fetcher::Fetcher;
-use super::budget::{MemoryShare, READ_BYTES};
+use super::budget::{MemoryShare, READ_BYTES_MAX};
 use super::leader_request::{RequestOutcome, Target};
 use super::lifecycle::Stage;
 use crate::application::access::DenialKind;
@@ -33,7 +33,7 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Longest time that a node waits.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
-const BYTES: u32 = READ_BYTES[1];
+const BYTES: u32 = READ_BYTES_MAX;
 
 /// Adds what a caller wants of a batch, from an offset on, to its result.
 type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
@@ -292,7 +292,7 @@ impl Consumer {
         self.read(bytes, wait, records_of).await
     }
 
-    /// Sends one request that establishes or validates the position. Returns whether the leader has nothing more to say for now.
+    /// Sends one request that establishes or validates the position. Returns whether no further request has to follow at once.
     pub(super) async fn probe(&mut self) -> Result<bool, ConsumeFailure> {
         Ok(self.step(1, Duration::ZERO, whole_batch).await?.is_some())
     }
@@ -320,7 +320,7 @@ impl Consumer {
         Ok(self.target.partitions.client().refuse_from(Stage::Stopping).await?)
     }
 
-    /// Returns the reader's next question.
+    /// Returns the reader's next request.
     fn question(&self, bytes: u32, wait: Duration) -> Question {
         let PartitionRequest::Consume(mut consume) = self.reader.request(bytes, wait) else {
             return Question::Plain(PartitionRequest::Offsets);
@@ -328,9 +328,11 @@ impl Consumer {
         if self.reader.offset().is_none_or(|offset| consume.from < offset) {
             return Question::Epoch(consume);
         }
-        if let Some(route) = self.target.route().ok().filter(|_| self.target.partitions.has_exchanges()) {
-            let (limit, _) =
-                self.target.partitions.exchanges().link(Direction::Read, &route.address).window();
+        if let Ok(route) = self.target.route()
+            && self.target.partitions.has_exchanges()
+        {
+            let limit =
+                self.target.partitions.exchanges().link(Direction::Read, &route.address).window_bytes();
             consume.bytes = consume.bytes.min(saturating_u32(limit));
             // The leader lets the reads of consumers that have reached the end go first.
             if self.is_checked() && consume.from < self.high_watermark {
@@ -350,8 +352,8 @@ impl Consumer {
         let question = self.question(bytes, wait);
         let consume = question.consume().copied();
         // A reader with a position recognizes another topic itself.
-        let id = self.id.filter(|_| self.position().is_none());
-        let checked = self.reader.offset().filter(|_| self.is_checked());
+        let id = if self.position().is_none() { self.id } else { None };
+        let checked = if self.is_checked() { self.reader.offset() } else { None };
         let RequestOutcome { route, cluster, result } =
             self.fetcher.fetch(&self.target, id, question, checked).await?;
         let (route, mut answer) = match (route, result) {
@@ -367,23 +369,24 @@ impl Consumer {
             (_, Err(unanswered)) => return Err(unanswered.into()),
             (None, Ok(_)) => unreachable!("an answer has a route"),
         };
-        if let (Err(PartitionRequestError::Malformed(_)), Some(consume)) = (&answer, consume) {
-            answer = self.ask_followers(&route, consume).await.map_or(answer, Ok);
+        if matches!(answer, Err(PartitionRequestError::Malformed(_)))
+            && let Some(consume) = consume
+            && let Some(intact) = self.ask_followers(&route, consume).await
+        {
+            answer = Ok(intact);
         }
         let (decoded, undecodable) = self.decode(&mut answer, decode);
         let mut reader = self.reader.clone();
         let step = reader.advance(cluster, route.partition, route.epoch, &answer);
-        if let (ReaderStep::Records(_), Some(failure)) = (&step, undecodable) {
+        if matches!(step, ReaderStep::Records(_))
+            && let Some(failure) = undecodable
+        {
             return Err(failure);
         }
         self.reader = reader;
         self.id = self.position().map(RecordPosition::partition).or(self.id);
-        if let Ok(
-            Answer::Consumed { high_watermark: end, .. } | Answer::Offsets { high_watermark: end, .. },
-        )
-        | Err(PartitionRequestError::OutOfRange { end, .. }) = &answer
-        {
-            self.high_watermark = *end;
+        if let Some(high_watermark) = high_watermark_of(&answer) {
+            self.high_watermark = high_watermark;
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
@@ -403,7 +406,8 @@ impl Consumer {
             }),
             ReaderStep::Refused(error) => Err(error.into()),
             ReaderStep::Stopped(discontinuity, reader) => {
-                self.stop(cluster, &route, answer.err(), discontinuity, reader).await.map(|()| None)
+                self.stop(cluster, &route, answer.err(), discontinuity, reader).await?;
+                Ok(None)
             }
         }
     }
@@ -415,9 +419,8 @@ impl Consumer {
         decode: Decode<T>,
     ) -> (Vec<T>, Option<ConsumeFailure>) {
         let mut all = Vec::new();
-        let (Ok(Answer::Consumed { batches, .. }), Some(from)) = (answer, self.reader.offset()) else {
-            return (all, None);
-        };
+        let Ok(Answer::Consumed { batches, .. }) = answer else { return (all, None) };
+        let Some(from) = self.reader.offset() else { return (all, None) };
         for place in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
             match decode(&self.target.partitions, &batches[place], from, &mut all) {
                 Ok(()) => {}
@@ -459,7 +462,7 @@ impl Consumer {
     /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
     async fn is_current(&self, cluster: Option<ClusterId>, route: &Route) -> Result<bool, ConsumeFailure> {
         self.refresh().await?;
-        let is_same = |now: Route| (now.partition, now.epoch) == (route.partition, route.epoch);
+        let is_same = |current: Route| current.partition == route.partition && current.epoch == route.epoch;
         Ok(self.target.route().is_ok_and(is_same)
             && (cluster.is_some() || !self.target.partitions.has_exchanges()))
     }
@@ -493,6 +496,16 @@ impl Consumer {
             }
         }
         None
+    }
+}
+
+fn high_watermark_of(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
+    match answer {
+        Ok(Answer::Consumed { high_watermark, .. } | Answer::Offsets { high_watermark, .. }) => {
+            Some(*high_watermark)
+        }
+        Err(PartitionRequestError::OutOfRange { end, .. }) => Some(*end),
+        Ok(Answer::Produced { .. }) | Err(_) => None,
     }
 }
 
@@ -532,9 +545,9 @@ fn decode_opaque(
     batch: &Batch,
     format: u8,
 ) -> Result<Vec<records::Record>, String> {
-    let (decoder, opaque) = (partitions.decoder(format))
-        .zip(OpaqueBatch::decode(&batch.records).ok().flatten())
-        .ok_or("no decoder is registered for it")?;
+    let no_decoder = "no decoder is registered for it";
+    let decoder = partitions.decoder(format).ok_or(no_decoder)?;
+    let Ok(Some(opaque)) = OpaqueBatch::decode(&batch.records) else { return Err(no_decoder.to_owned()) };
     let records =
         catch_panic(|| decoder(&opaque)).map_err(|message| format!("its decoder panicked: {message}"))??;
     if u32::try_from(records.len()) != Ok(batch.count) {

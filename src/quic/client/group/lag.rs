@@ -8,15 +8,25 @@ use crate::base::id::Offset;
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 
-/// The next offset to deliver and the high watermark of each partition.
+/// The lag of each partition.
 pub(super) struct Lags {
-    of: SortedMap<u32, (Offset, Offset)>,
+    of: SortedMap<u32, Progress>,
     /// The sum for all members of the group in this process.
     gauge: Gauge,
 }
 
-fn lag(next: Offset, end: Offset) -> u64 {
-    end.value().saturating_sub(next.value())
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The next offset to deliver.
+    next: Offset,
+    /// The high watermark.
+    end: Offset,
+}
+
+impl Progress {
+    fn lag(self) -> u64 {
+        self.end.value().saturating_sub(self.next.value())
+    }
 }
 
 impl Lags {
@@ -26,19 +36,19 @@ impl Lags {
         Lags { of: SortedMap::new(), gauge }
     }
 
-    /// Notes a read that began at `first`. All earlier records are delivered.
+    /// Records a read that began at `first`. All earlier records are delivered.
     pub(super) fn note_read(&mut self, number: u32, first: Offset, end: Offset) {
-        self.set(number, Some((first, end)));
+        self.set(number, Some(Progress { next: first, end }));
     }
 
-    /// Notes the end of a partition. Reading begins at `first`, unless it has begun already.
+    /// Records the end of a partition. Reading begins at `first`, unless it has begun already.
     pub(super) fn note_end(&mut self, number: u32, first: Offset, end: Offset) {
-        let (next, known) = self.of.get(&number).copied().unwrap_or((first, end));
-        self.set(number, Some((next, end.max(known))));
+        let known = self.of.get(&number).copied().unwrap_or(Progress { next: first, end });
+        self.set(number, Some(Progress { next: known.next, end: end.max(known.end) }));
     }
 
     pub(super) fn note_delivered(&mut self, number: u32, next: Offset) {
-        self.set(number, self.of.get(&number).map(|(_, end)| (next, *end)));
+        self.set(number, self.of.get(&number).map(|known| Progress { next, end: known.end }));
     }
 
     pub(super) fn remove(&mut self, number: u32) {
@@ -52,17 +62,17 @@ impl Lags {
     }
 
     pub(super) fn all(&self) -> BTreeMap<u32, u64> {
-        self.of.iter().map(|(number, (next, end))| (*number, lag(*next, *end))).collect()
+        self.of.iter().map(|(number, progress)| (*number, progress.lag())).collect()
     }
 
-    fn set(&mut self, number: u32, offsets: Option<(Offset, Offset)>) {
-        let before = match offsets {
-            Some(offsets) => self.of.insert(number, offsets),
+    fn set(&mut self, number: u32, progress: Option<Progress>) {
+        let before = match progress {
+            Some(progress) => self.of.insert(number, progress),
             None => self.of.remove(&number),
         };
-        let [before, after] =
-            [before, offsets].map(|it| saturating_u32(it.map_or(0, |(next, end)| lag(next, end))));
-        self.gauge.increment(f64::from(after) - f64::from(before));
+        let old_lag = saturating_u32(before.map_or(0, Progress::lag));
+        let new_lag = saturating_u32(progress.map_or(0, Progress::lag));
+        self.gauge.increment(f64::from(new_lag) - f64::from(old_lag));
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, sleep_until};
 
 use super::reader::PartitionReader;
-use super::{GroupEvent, GroupFailure, Shared, State};
+use super::{GroupEvent, GroupFailure, Member, Shared, State};
 use crate::base::machine::Machine as _;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
@@ -18,7 +18,7 @@ use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
 use crate::quic::task::boxed;
 
-/// Pause after a failure, and between two looks at the number of partitions.
+/// Delay after a failure, and between two checks of the number of partitions.
 const PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(shared: Arc<Shared>) {
@@ -28,7 +28,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
             client.unless_closed(take_part(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
         {
             let mut state = shared.state();
-            state.has_uncommitted |= state.member.take().is_some_and(|(group, _)| group.has_uncommitted());
+            if let Some(member) = state.member.take() {
+                state.has_uncommitted |= member.group.has_uncommitted();
+            }
             // The lag of a member that hangs stays visible.
             if !is_evicted(&shared, &state) || state.is_closing {
                 state.lags.clear();
@@ -73,7 +75,9 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     for number in session.readers.keys() {
         shared.news.send(GroupEvent::Lost(*number));
     }
-    if let Some(failure) = ended.as_ref().err().filter(|failure| !failure.is_temporary()) {
+    if let Err(failure) = &ended
+        && !failure.is_temporary()
+    {
         shared.report(failure.clone());
     }
     ended
@@ -85,8 +89,13 @@ struct Session<'a> {
     memory: MemoryShare,
     /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
-    /// Task of each reader, and the signal that lets it continue.
-    readers: SortedMap<u32, (AbortHandle, Arc<Notify>)>,
+    readers: SortedMap<u32, ReaderHandle>,
+}
+
+struct ReaderHandle {
+    task: AbortHandle,
+    /// Lets the reader continue after a batch.
+    continues: Arc<Notify>,
 }
 
 impl Session<'_> {
@@ -101,13 +110,13 @@ impl Session<'_> {
         let keys = positions.keys.clone();
         let session = self.lease.session().id();
         let group = Group::join(keys, session, shared.options.settings.clone(), partitions, client.now());
-        shared.state().member = Some((group, self.lease.clone()));
+        shared.state().member = Some(Member { group, lease: self.lease.clone() });
         let mut release = None;
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
-                let evicts_at = shared.evicts_at(state).filter(|_| !is_leaving);
-                let (group, _) = state.member.as_mut().expect("only this task removes it");
+                let evicts_at = if is_leaving { None } else { shared.evicts_at(state) };
+                let Member { group, .. } = state.member.as_mut().expect("only this task removes it");
                 if evicts_at.is_some_and(|at| at <= client.now()) {
                     tracing::warn!(
                         "leaving the group of topic {}: the application has stopped calling for records",
@@ -120,9 +129,10 @@ impl Session<'_> {
                     Some(input) => group.handle(client.now(), input),
                     None => group.handle_timeout(client.now()),
                 }
-                if let Some(changed) = Some(count()?).filter(|count| *count != partitions) {
-                    partitions = changed;
-                    group.handle(client.now(), GroupInput::Partitions(changed));
+                let current = count()?;
+                if current != partitions {
+                    partitions = current;
+                    group.handle(client.now(), GroupInput::Partitions(current));
                 }
                 while let Some(output) = group.poll() {
                     if let GroupOutput::Committed(done) = output {
@@ -137,7 +147,8 @@ impl Session<'_> {
                         self.carry_out(output);
                     }
                 }
-                group.deadline().into_iter().chain(evicts_at).fold(client.now() + PAUSE, Ord::min)
+                let next_check_at = client.now() + PAUSE;
+                [group.deadline(), evicts_at].into_iter().flatten().fold(next_check_at, Ord::min)
             };
             shared.wakes_program.notify_one();
             tokio::select! {
@@ -178,17 +189,17 @@ impl Session<'_> {
                 let memory = self.memory.clone();
                 let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
                 let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&continues))));
-                self.readers.insert(number, (task, continues));
+                self.readers.insert(number, ReaderHandle { task, continues });
                 shared.news.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
-                if let Some((_, continues)) = self.readers.get(&number) {
-                    continues.notify_one();
+                if let Some(reader) = self.readers.get(&number) {
+                    reader.continues.notify_one();
                 }
             }
             GroupOutput::Stop(number) => {
-                if let Some((task, _)) = self.readers.remove(&number) {
-                    task.abort();
+                if let Some(reader) = self.readers.remove(&number) {
+                    reader.task.abort();
                 }
                 shared.news.send(GroupEvent::Lost(number));
             }

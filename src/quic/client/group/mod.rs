@@ -92,8 +92,10 @@ impl GroupFailure {
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
+        if matches!(self.denial(), Some(DenialKind::Expired | DenialKind::Untrusted)) {
+            return true;
+        }
         match self {
-            _ if matches!(self.denial(), Some(DenialKind::Expired | DenialKind::Untrusted)) => true,
             GroupFailure::Lost | GroupFailure::Lookup { .. } => true,
             GroupFailure::Unfit => false,
             GroupFailure::Client(error) => {
@@ -186,7 +188,7 @@ struct Shared {
 
 struct State {
     /// `None` between two sessions.
-    member: Option<(Group, Lease)>,
+    member: Option<Member>,
     /// Last failure that the application has not seen.
     failure: Option<GroupFailure>,
     /// Result of the last commit, or the reason why the session ended before it.
@@ -201,6 +203,12 @@ struct State {
     /// Position after the last records that the application has got from each partition, in any session.
     delivered: SortedMap<u32, RecordPosition>,
     lags: Lags,
+}
+
+/// The membership in the group during one session.
+struct Member {
+    group: Group,
+    lease: Lease,
 }
 
 /// Marks a call for records as in progress until it is dropped.
@@ -222,12 +230,13 @@ impl Drop for Polling<'_> {
 
 impl State {
     fn has_work(&self) -> bool {
-        self.member.as_ref().is_some_and(|(group, _)| group.has_work())
+        self.member.as_ref().is_some_and(|member| member.group.has_work())
     }
 
     /// Returns the member's protocol state, unless the lease may have expired.
     fn group(&mut self) -> Option<&mut Group> {
-        self.member.as_mut().filter(|(_, lease)| lease.remaining().is_some()).map(|(group, _)| group)
+        let member = self.member.as_mut()?;
+        member.lease.remaining().is_some().then_some(&mut member.group)
     }
 }
 
@@ -251,7 +260,7 @@ impl Shared {
     }
 
     fn pass(&self, state: &mut State, input: GroupInput) {
-        if let Some((group, _)) = &mut state.member {
+        if let Some(Member { group, .. }) = &mut state.member {
             group.handle(self.now(), input);
         }
         self.wakes_task.notify_one();
@@ -259,9 +268,11 @@ impl Shared {
 
     fn report(&self, failure: GroupFailure) {
         // A temporary failure must not hide one that the application has to act on.
-        let hides = |unseen: &GroupFailure| failure.is_temporary() && !unseen.is_temporary();
         let mut state = self.state();
-        state.failure = state.failure.take().filter(hides).or(Some(failure));
+        let has_permanent = state.failure.as_ref().is_some_and(|unseen| !unseen.is_temporary());
+        if !has_permanent || !failure.is_temporary() {
+            state.failure = Some(failure);
+        }
         self.wakes_program.notify_one();
     }
 
@@ -311,23 +322,25 @@ impl GroupConsumer {
         if options.settings.begins_at_end {
             positions.begin_at_end().await?;
         }
-        let (member, failure, committed, is_closing, closed, has_uncommitted, delivered) = Default::default();
-        let polled = Some(positions.partitions.client().now());
-        let lags = Lags::new(group, &positions.topic);
         let state = Mutex::new(State {
-            member,
-            failure,
-            committed,
-            is_closing,
-            closed,
-            polled,
-            has_uncommitted,
-            delivered,
-            lags,
+            member: None,
+            failure: None,
+            committed: None,
+            is_closing: false,
+            closed: None,
+            polled: Some(positions.partitions.client().now()),
+            has_uncommitted: false,
+            delivered: SortedMap::new(),
+            lags: Lags::new(group, &positions.topic),
         });
-        let (wakes_task, wakes_program) = Default::default();
-        let news = Events::new();
-        let shared = Arc::new(Shared { positions, options, state, wakes_task, wakes_program, news });
+        let shared = Arc::new(Shared {
+            positions,
+            options,
+            state,
+            wakes_task: Notify::new(),
+            wakes_program: Notify::new(),
+            news: Events::new(),
+        });
         let task = spawn(member::run(Arc::clone(&shared))).abort_handle();
         Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
     }
@@ -359,10 +372,12 @@ impl GroupConsumer {
 
     async fn receive(&mut self, stops_at_end: bool) -> Result<Option<GroupRecords>, GroupFailure> {
         self.shared.check_open().await?;
-        if let Some((group, _)) = &mut self.shared.state().member {
+        if let Some(Member { group, .. }) = &mut self.shared.state().member {
             let had_work = group.has_work();
             group.put_back();
-            self.unfinished.take_if(|_| had_work && !group.has_work());
+            if had_work && !group.has_work() {
+                self.unfinished = None;
+            }
         }
         self.finish();
         let _polling = Polling::begin(&self.shared);
@@ -396,7 +411,8 @@ impl GroupConsumer {
     pub fn finish(&mut self) {
         let mut state = self.shared.state();
         self.has_records = false;
-        state.has_uncommitted |= self.unfinished.take().is_some() && !state.has_work();
+        state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
+        self.unfinished = None;
         self.shared.pass(&mut state, GroupInput::Finished);
     }
 
@@ -408,7 +424,7 @@ impl GroupConsumer {
         let mut state = self.shared.state();
         state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
         self.unfinished.take_if(|end| *end <= offset);
-        if let Some((group, _)) = &mut state.member {
+        if let Some(Member { group, .. }) = &mut state.member {
             group.finish_before(self.shared.now(), offset);
         }
         self.shared.wakes_task.notify_one();
@@ -489,8 +505,8 @@ impl GroupConsumer {
         let mut changes = Some(namespace.transaction(changes));
         // A commit whose call was cancelled may still be in progress.
         let begun = shared.wait_for(|state| match &mut state.member {
-            Some((group, _)) if group.is_committing() => None,
-            Some((group, _)) if group.has_work() == has_records => {
+            Some(Member { group, .. }) if group.is_committing() => None,
+            Some(Member { group, .. }) if group.has_work() == has_records => {
                 state.committed = None;
                 match offset {
                     Some(offset) => group.commit_before(shared.now(), offset, changes.take()?),
@@ -503,7 +519,9 @@ impl GroupConsumer {
         });
         begun.await?;
         let done = shared.wait_for(|state| state.committed.take()).await?;
-        self.unfinished.take_if(|end| done.is_met && offset.is_none_or(|offset| *end <= offset));
+        if done.is_met {
+            self.unfinished.take_if(|end| offset.is_none_or(|offset| *end <= offset));
+        }
         Ok(namespace.transacted(done))
     }
 

@@ -16,9 +16,9 @@ use crate::quic::client::consumer::{ConsumeFailure, Consumer};
 
 /// Time for which a node holds the read of a partition without new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
-/// Pause after a failure, and between two looks at the end of a partition whose records wait for the application.
+/// Delay after a failure, and between two checks of the end of a partition whose records wait for the application.
 const PAUSE: Duration = Duration::from_secs(4);
-/// Pause while a new leader does not know the high watermark.
+/// Delay while a new leader does not know the high watermark.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct PartitionReader {
@@ -33,8 +33,10 @@ impl PartitionReader {
     pub(super) async fn run<T>(self, committed: Option<RecordPosition>, continues: Arc<Notify>) -> T {
         let supplied = self.look_up().await;
         let delivered = self.shared.state().delivered.get(&self.number).cloned();
-        let is_ahead = |it: &RecordPosition| committed.as_ref().is_none_or(|own| own.offset() < it.offset());
-        if let Some(delivered) = delivered.filter(|delivered| supplied.is_none() && is_ahead(delivered)) {
+        if supplied.is_none()
+            && let Some(delivered) = delivered
+            && committed.as_ref().is_none_or(|committed| committed.offset() < delivered.offset())
+        {
             self.validate(delivered).await;
         }
         let mut consumer = self.consumer(supplied.or(committed));
@@ -58,9 +60,12 @@ impl PartitionReader {
                 }
             };
             let has_records = !records.is_empty();
-            let Some(position) = consumer.position().filter(|_| consumer.is_checked()) else {
-                wait = PAUSE;
-                continue;
+            let position = match consumer.position() {
+                Some(position) if consumer.is_checked() => position,
+                Some(_) | None => {
+                    wait = PAUSE;
+                    continue;
+                }
             };
             wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
             {

@@ -78,7 +78,8 @@ impl Follower {
         Ok(())
     }
 
-    fn execute(&self, Followed { applied, commands }: Followed) {
+    fn execute(&self, followed: Followed) {
+        let Followed { applied, commands } = followed;
         let mut copy = unpoisoned(self.copy.write());
         for (index, command) in commands {
             // A node that is behind may return commands that the copy has already applied.

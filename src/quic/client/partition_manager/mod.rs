@@ -112,8 +112,14 @@ impl NewTopic {
     /// Describes a topic with the manager's replication settings and unlimited retention.
     #[must_use]
     pub fn new(name: impl Into<String>, partitions: u32) -> NewTopic {
-        let (recovery, retention) = Default::default();
-        NewTopic { name: name.into(), partitions, replicas: None, min_in_sync: None, recovery, retention }
+        NewTopic {
+            name: name.into(),
+            partitions,
+            replicas: None,
+            min_in_sync: None,
+            recovery: Recovery::default(),
+            retention: Retention::default(),
+        }
     }
 }
 
@@ -266,7 +272,8 @@ impl PartitionManager {
         };
         updates.learn_ring_size().await?;
         if let Some(Some(count)) = updates.virtual_nodes.get()
-            && ![*count, VIRTUAL_NODES].contains(&settings.virtual_nodes)
+            && settings.virtual_nodes != *count
+            && settings.virtual_nodes != VIRTUAL_NODES
         {
             tracing::warn!(
                 "`virtual_nodes` is {}, but the ring of this cluster has {count}",
@@ -275,7 +282,7 @@ impl PartitionManager {
         }
         let follower = spawn(updates.clone().run());
         let exchanges = Exchanges::new(client.clone());
-        let (refreshed, budget, decoders) = Default::default();
+
         Ok(PartitionManager {
             client,
             settings,
@@ -284,10 +291,10 @@ impl PartitionManager {
             news,
             follower,
             updates,
-            refreshed,
+            refreshed: tokio::sync::Mutex::default(),
             exchanges,
-            budget,
-            decoders,
+            budget: Budget::default(),
+            decoders: RwLock::default(),
         })
     }
 
@@ -440,7 +447,10 @@ impl PartitionManager {
             let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
-            let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
+            let which = match begun {
+                None => PlanPart::First { last },
+                Some(plan) => PlanPart::Further { plan, from },
+            };
             let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
             let Outcome::Planned(plan) = self.order(&client, command).await? else { continue };
             begun = Some(plan);

@@ -74,9 +74,8 @@ fn factor_change(
     if replicas > record.spec.replicas && usize::from(replicas) > nodes {
         return Err(AssignError::TooFewNodes { replicas, nodes }.into());
     }
-    Ok((replicas != record.spec.replicas).then_some(FactorChange {
-        topic,
-        version: record.version,
-        replicas,
-    }))
+    if replicas == record.spec.replicas {
+        return Ok(None);
+    }
+    Ok(Some(FactorChange { topic, version: record.version, replicas }))
 }

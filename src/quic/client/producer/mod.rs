@@ -106,12 +106,17 @@ pub struct Producer {
 }
 
 struct Queues {
-    /// The queue of each partition, and whether its writer finds that the partition takes no records.
-    of: SortedMap<u32, (mpsc::Sender<Queued>, Arc<AtomicBool>)>,
+    of: SortedMap<u32, PartitionQueue>,
     /// Random stream from which producer IDs are drawn.
     names: Stream,
     /// Partition of the last record without a key.
     turn: u32,
+}
+
+struct PartitionQueue {
+    sender: mpsc::Sender<Queued>,
+    /// Whether the writer finds that the partition takes no records.
+    is_failing: Arc<AtomicBool>,
 }
 
 impl Producer {
@@ -195,10 +200,14 @@ impl Producer {
         let queued = timeout_at(deadline, queue.send(waiting)).await;
         drop(lookup);
         let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
-        let ended = || match client.has_reached(Stage::Closed) {
-            true if claim.take() => PartitionError::from(ClientError::Closed).into(),
-            true => ProduceFailure::Unknown(CLOSED.to_owned()),
-            false => ProduceFailure::Ended,
+        let ended = || {
+            if !client.has_reached(Stage::Closed) {
+                ProduceFailure::Ended
+            } else if claim.take() {
+                PartitionError::from(ClientError::Closed).into()
+            } else {
+                ProduceFailure::Unknown(CLOSED.to_owned())
+            }
         };
         queued.map_err(|_| too_late())?.map_err(|_| ended())?;
         match timeout_at(deadline, &mut written).await {
@@ -239,16 +248,18 @@ impl Producer {
             self.partitions.confirm_miss(called).await?;
             Ok::<_, PartitionError>((self.select(partition, content)?, lookup))
         };
-        Ok(timeout_at(deadline, select)
-            .await
-            .map_err(|_| ProduceFailure::TooLate(NO_METADATA.to_owned()))??)
+        match timeout_at(deadline, select).await {
+            Ok(selected) => Ok(selected?),
+            Err(_) => Err(ProduceFailure::TooLate(NO_METADATA.to_owned())),
+        }
     }
 
     /// Returns the next partition that accepts records, or simply the next one if none does.
     fn next_turn(&self) -> Result<u32, PartitionError> {
         let count = self.partitions.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
-        let is_failing = |number| queues.of.get(&number).is_some_and(|(_, it)| it.load(Ordering::Relaxed));
+        let is_failing =
+            |number| queues.of.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed));
         let found = self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let accepts = |partition: &Partition| {
@@ -277,8 +288,8 @@ impl Producer {
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             let is_failing = writer.is_failing();
             self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
-            (sender, is_failing)
+            PartitionQueue { sender, is_failing }
         };
-        of.entry(partition).or_insert_with(begin).0.clone()
+        of.entry(partition).or_insert_with(begin).sender.clone()
     }
 }

@@ -26,10 +26,12 @@ pub struct ProducerSettings {
 
 impl Default for ProducerSettings {
     fn default() -> ProducerSettings {
-        let timeout = Duration::from_secs(30);
-        let patience = Duration::ZERO;
-        let batch_bytes = 256 * 1024;
-        let batch_records = 10_000;
-        ProducerSettings { acks: Acks::All, timeout, patience, batch_bytes, batch_records }
+        ProducerSettings {
+            acks: Acks::All,
+            timeout: Duration::from_secs(30),
+            patience: Duration::ZERO,
+            batch_bytes: 256 * 1024,
+            batch_records: 10_000,
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! has committed in the last second:
 //!
 //! ```text
-//!   batch A, lane 0 ─► batch B, lane 1, "after A" ─► batch C, lane 2, "after B"
+//!   batch A, slot 0 ─► batch B, slot 1, "after A" ─► batch C, slot 2, "after B"
 //! ```
 //!
 //! The leader appends a batch only if it has the one before, which preserves the order. Each batch in flight has its own
@@ -67,19 +67,17 @@ impl Writer {
         rounds: Arc<Rounds>,
         names: Stream,
     ) -> Writer {
-        let (open, open_bytes, in_flight, window, may_pipeline, is_failing) = Default::default();
-        let identity = Identity::new(names);
         Writer {
             target,
             settings,
             rounds,
-            identity,
-            open,
-            open_bytes,
-            in_flight,
-            window,
-            may_pipeline,
-            is_failing,
+            identity: Identity::new(names),
+            open: VecDeque::new(),
+            open_bytes: 0,
+            in_flight: VecDeque::new(),
+            window: Window::default(),
+            may_pipeline: false,
+            is_failing: Arc::default(),
         }
     }
 
@@ -92,7 +90,7 @@ impl Writer {
             self.gather(&mut queue);
             let listens = self.in_flight.is_empty() || self.has_room();
             let expires_at = self.in_flight.iter().filter_map(InFlight::expires_at).min();
-            let sends_at = self.linger_deadline().filter(|_| listens);
+            let sends_at = if listens { self.linger_deadline() } else { None };
             if listens && self.is_full() {
                 self.send(None);
             } else if let Some(first) = self.in_flight.front_mut() {
@@ -119,17 +117,17 @@ impl Writer {
         }
     }
 
-    /// Waits until the partition accepts records again. Below the feature level of that question, the next record finds out.
+    /// Waits until the partition accepts records again. Below the feature level of that request, the next record finds out.
     async fn probe(&self) {
-        let mut is_failing = self.target.partitions.has_fencing();
-        if is_failing {
-            let question = Question::Admits(self.settings.acks, 1);
-            let until = self.target.partitions.client().now() + PROBE_TIME;
-            let mut request = LeaderRequest::begin(&self.target, Expected::default(), question, until);
-            let ended = request.wait(&self.target, PROBE_TIME).await.and_then(|()| request.end().result);
-            is_failing = has_timed_out(&ended);
+        if !self.target.partitions.has_fencing() {
+            self.is_failing.store(false, Ordering::Relaxed);
+            return;
         }
-        self.is_failing.store(is_failing, Ordering::Relaxed);
+        let question = Question::Admits(self.settings.acks, 1);
+        let until = self.target.partitions.client().now() + PROBE_TIME;
+        let mut request = LeaderRequest::begin(&self.target, Expected::default(), question, until);
+        let ended = request.wait(&self.target, PROBE_TIME).await.and_then(|()| request.end().result);
+        self.is_failing.store(has_timed_out(&ended), Ordering::Relaxed);
     }
 
     fn push(&mut self, queued: Queued) {
@@ -169,10 +167,12 @@ impl Writer {
 
     /// Returns whether another batch may follow those in flight.
     fn has_room(&self) -> bool {
-        self.may_pipeline
-            && self.in_flight.len() < to_usize(LANES)
-            && !self.in_flight.iter().any(|batch| batch.request.has_failed())
-            && self.in_flight.iter().map(|batch| batch.bytes).sum::<usize>() < self.window.limit()
+        if !self.may_pipeline || self.in_flight.len() >= to_usize(LANES) {
+            return false;
+        }
+        let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed());
+        let bytes_in_flight: usize = self.in_flight.iter().map(|batch| batch.bytes).sum();
+        !has_failed && bytes_in_flight < self.window.limit()
     }
 
     /// Claims the records of the next batch.
@@ -188,7 +188,9 @@ impl Writer {
                 break;
             }
             self.open_bytes -= length;
-            if let Some(next) = self.open.pop_front().filter(|next| next.claim.take()) {
+            if let Some(next) = self.open.pop_front()
+                && next.claim.take()
+            {
                 bytes += length;
                 batch.push(next);
             }
@@ -271,7 +273,7 @@ impl Writer {
     fn expire(&mut self) {
         self.in_flight.retain_mut(|batch| {
             let stays = batch.expire(&self.target);
-            if let Some(lane) = batch.lane.take_if(|_| !stays) {
+            if !stays && let Some(lane) = batch.lane.take() {
                 self.identity.abandon(lane);
             }
             stays

@@ -57,7 +57,7 @@ mod tests {
         let shortest = Duration::from_millis(50);
         let mut ceiling = Ceiling::new(began);
         for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + EXTRA_BYTES)] {
-            let began = ceiling.period.0;
+            let began = ceiling.period_start;
             for step in 1..=100 {
                 let now = began + Duration::from_millis(10) * step;
                 ceiling.acknowledge(now, 2500, shortest, shortest + Duration::from_millis(queue_ms));

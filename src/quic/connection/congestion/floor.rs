@@ -99,7 +99,7 @@ mod tests {
     fn after(floor: &mut Floor, rounds: u32, (bytes, is_app_limited): (u64, bool), queue_ms: u64) -> u64 {
         for _ in 0..rounds {
             let smoothed = SHORTEST + Duration::from_millis(queue_ms);
-            floor.acknowledge(floor.round.0 + ROUND, bytes, is_app_limited, SHORTEST, smoothed);
+            floor.acknowledge(floor.round_start + ROUND, bytes, is_app_limited, SHORTEST, smoothed);
         }
         floor.bytes() / 1000
     }
@@ -124,11 +124,11 @@ mod tests {
         let mut floor = Floor::new(Instant::now());
         assert_eq!(after(&mut floor, 2, (80_000, false), 50), 99);
         assert_eq!(after(&mut floor, 2, (800_000, false), 0), 1584);
-        floor.reduce(floor.round.0);
+        floor.reduce(floor.round_start);
         assert_eq!(after(&mut floor, 3, (800_000, false), 0), 693);
         assert_eq!(after(&mut floor, 1, (800_000, false), 0), 990);
-        floor.reduce(floor.round.0);
-        floor.reduce(floor.round.0);
+        floor.reduce(floor.round_start);
+        floor.reduce(floor.round_start);
         assert_eq!(floor.bytes() / 1000, 433);
     }
 }
