@@ -130,9 +130,9 @@ impl Search<'_> {
         }
         events.sort_unstable();
         let mut returns = vec![0; steps.len()];
-        for (place, event) in events.iter().enumerate() {
+        for (index, event) in events.iter().enumerate() {
             if event.is_return {
-                returns[event.step] = place;
+                returns[event.step] = index;
             }
         }
         let count = events.len();
@@ -146,7 +146,7 @@ impl Search<'_> {
     fn run(mut self) -> Option<bool> {
         let head = self.events.len();
         let mut state: State = None;
-        let mut taken = vec![0_u64; self.steps.len().div_ceil(64)];
+        let mut linearized = vec![0_u64; self.steps.len().div_ceil(64)];
         let mut path: Vec<(usize, State)> = Vec::new();
         let mut tried: BTreeSet<(Vec<u64>, State)> = BTreeSet::new();
         let mut at = self.next[head];
@@ -156,55 +156,55 @@ impl Search<'_> {
             }
             if at != head && !self.events[at].is_return {
                 let number = self.events[at].step;
-                if let Some(after) = explain(&self.steps[number].action, &state) {
-                    flip(&mut taken, number);
-                    if tried.insert((taken.clone(), after.clone())) {
+                if let Some(after) = next_state(&self.steps[number].action, &state) {
+                    flip(&mut linearized, number);
+                    if tried.insert((linearized.clone(), after.clone())) {
                         path.push((at, core::mem::replace(&mut state, after)));
-                        self.lift(at, number);
+                        self.unlink(at, number);
                         at = self.next[head];
                         continue;
                     }
-                    flip(&mut taken, number);
+                    flip(&mut linearized, number);
                 }
                 at = self.next[at];
                 continue;
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((place, before)) = path.pop() else { return Some(false) };
-            let number = self.events[place].step;
-            flip(&mut taken, number);
+            let Some((index, before)) = path.pop() else { return Some(false) };
+            let number = self.events[index].step;
+            flip(&mut linearized, number);
             state = before;
-            self.put_back(place, number);
-            at = self.next[place];
+            self.relink(index, number);
+            at = self.next[index];
         }
         None
     }
 
-    fn lift(&mut self, call: usize, number: usize) {
-        for place in [call, self.returns[number]] {
-            let previous = self.previous[place];
-            let next = self.next[place];
+    fn unlink(&mut self, call: usize, number: usize) {
+        for index in [call, self.returns[number]] {
+            let previous = self.previous[index];
+            let next = self.next[index];
             self.next[previous] = next;
             self.previous[next] = previous;
         }
     }
 
-    fn put_back(&mut self, call: usize, number: usize) {
-        for place in [self.returns[number], call] {
-            let previous = self.previous[place];
-            let next = self.next[place];
-            self.next[previous] = place;
-            self.previous[next] = place;
+    fn relink(&mut self, call: usize, number: usize) {
+        for index in [self.returns[number], call] {
+            let previous = self.previous[index];
+            let next = self.next[index];
+            self.next[previous] = index;
+            self.previous[next] = index;
         }
     }
 }
 
-fn flip(taken: &mut [u64], number: usize) {
-    taken[number / 64] ^= 1 << (number % 64);
+fn flip(linearized: &mut [u64], number: usize) {
+    linearized[number / 64] ^= 1 << (number % 64);
 }
 
 /// Returns the state after an action, or `None` if the result of the action does not fit the state before it.
-fn explain(action: &RegisterAction, before: &State) -> Option<State> {
+fn next_state(action: &RegisterAction, before: &State) -> Option<State> {
     match action {
         RegisterAction::Read { found } => {
             let fits = found.as_ref().is_none_or(|found| found == before);

@@ -21,7 +21,7 @@ use crate::cluster::world::caught;
 use crate::kit::trace::Trace;
 
 /// Time that the disk of a branch takes for any operation.
-const DISK: Duration = Duration::from_millis(1);
+const DISK_LATENCY: Duration = Duration::from_millis(1);
 
 /// Longest time that a branch runs while the recording continues. [`Turn::then`] is added to it.
 const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -80,32 +80,34 @@ pub enum BranchError {
 ///
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
 pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
-    let (place, at, lost) = find(flight, turn.input)?;
-    let mut stage = ReplayTrace::new(flight, trace);
-    let begins = stage.begins;
+    let (lost_index, at, lost) = find_input(flight, turn.input)?;
+    let mut tracer = ReplayTrace::new(flight, trace);
+    let begins = tracer.begins;
     let (_, ends) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
-    stage.settles(player.node());
+    tracer.record_state(player.node());
     let mut disk = Disk::default();
-    let mut parted = None;
-    let kept = flight.steps.iter().enumerate().filter(|(number, _)| *number != place);
+    let mut divergence = None;
+    let kept = flight.steps.iter().enumerate().filter(|(number, _)| *number != lost_index);
     for (number, step) in kept {
-        stage.before(step);
+        tracer.record_step(step);
         match caught(|| player.step(step)) {
-            Ok(Ok(said)) => follow(flight, number, &mut stage, &mut disk, said.as_ref()),
-            Ok(Err(difference)) if number > place => {
-                parted = Some((number, difference));
+            Ok(Ok(replayed)) => {
+                record_matching_step(flight, number, &mut tracer, &mut disk, replayed.as_ref())
+            }
+            Ok(Err(difference)) if number > lost_index => {
+                divergence = Some((number, difference));
                 break;
             }
             Ok(Err(difference)) => return Err(BranchError::Differs(difference.to_string())),
             Err(text) => return Err(BranchError::Differs(text)),
         }
         if *step == Step::Settled {
-            stage.settles(player.node());
+            tracer.record_state(player.node());
         }
     }
     let final_state = player.node().standing();
-    let (_, recorded_state) = undisturbed(flight, flight.steps.len());
+    let (_, recorded_state) = replay_unchanged(flight, flight.steps.len());
     let mut branched = Branched {
         lost: lost.clone(),
         at: at.saturating_since(begins),
@@ -114,29 +116,30 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         broken: None,
         standings: [final_state, recorded_state],
     };
-    let Some((number, difference)) = parted else { return Ok(branched) };
-    let now = stage.now;
-    let said = difference.found.map(|found| *found);
-    let (then, _) = undisturbed(flight, number + 1);
-    branched.parting = Some(Parting { at: now.saturating_since(begins), now: said.clone(), then });
-    let rest = flight.steps[number..].iter().filter_map(by_others).collect();
-    let mut world = World { node: player.into_node(), stage, disk, rest, now };
-    let ran = caught(|| {
-        if let Some(output) = said {
-            world.act(&output);
+    let Some((number, difference)) = divergence else { return Ok(branched) };
+    let now = tracer.now;
+    let replayed = difference.found.map(|found| *found);
+    let (recorded, _) = replay_unchanged(flight, number + 1);
+    branched.parting =
+        Some(Parting { at: now.saturating_since(begins), now: replayed.clone(), then: recorded });
+    let external_inputs = flight.steps[number..].iter().filter_map(external_input).collect();
+    let mut world = World { node: player.into_node(), tracer, disk, external_inputs, now };
+    let result = caught(|| {
+        if let Some(output) = replayed {
+            world.carry_out(&output);
         }
         world.run(ends.min(now + SPAN_MAX) + turn.then)
     });
-    branched.broken = ran.flatten().err();
+    branched.broken = result.flatten().err();
     branched.standings[0] = world.node.standing();
     branched.unread = world.disk.unread;
     Ok(branched)
 }
 
 /// Returns the input with this number, the index of its step, and its time.
-fn find(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input), BranchError> {
-    let inputs = flight.steps.iter().enumerate().filter_map(|(place, step)| match step {
-        Step::Input(at, input) => Some((place, *at, input)),
+fn find_input(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input), BranchError> {
+    let inputs = flight.steps.iter().enumerate().filter_map(|(index, step)| match step {
+        Step::Input(at, input) => Some((index, *at, input)),
         Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
     let found = wanted.checked_sub(1).and_then(|before| inputs.clone().nth(before));
@@ -144,24 +147,24 @@ fn find(flight: &Flight, wanted: usize) -> Result<(usize, Instant, &Input), Bran
 }
 
 /// Updates the trace and the disk after a step with the same outputs as in the recording.
-fn follow(
+fn record_matching_step(
     flight: &Flight,
     number: usize,
-    stage: &mut ReplayTrace<'_>,
+    tracer: &mut ReplayTrace<'_>,
     disk: &mut Disk,
-    said: Option<&Output>,
+    step_output: Option<&Output>,
 ) {
-    if let Some(output) = said {
-        stage.said(output);
-        disk.asked(stage.now, output, || built_after(flight, number));
+    if let Some(output) = step_output {
+        tracer.record_output(output);
+        disk.start_operation(tracer.now, output, || recorded_snapshot(flight, number));
     }
     if let Step::Input(_, input) = &flight.steps[number] {
-        disk.note_input(input);
+        disk.record_input(input);
     }
 }
 
 /// Returns the snapshot that the recording contains for a request at this step.
-fn built_after(flight: &Flight, step: usize) -> Bytes {
+fn recorded_snapshot(flight: &Flight, step: usize) -> Bytes {
     let built = flight.steps[step..].iter().find_map(|step| match step {
         Step::Input(_, Input::SnapshotBuilt(state)) => Some(state.clone()),
         Step::Input(..) | Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
@@ -170,12 +173,12 @@ fn built_after(flight: &Flight, step: usize) -> Bytes {
 }
 
 /// Returns the input of a step with its time, unless it is a result of the recorded disk.
-fn by_others(step: &Step) -> Option<(Instant, Input)> {
+fn external_input(step: &Step) -> Option<(Instant, Input)> {
     let Step::Input(now, input) = step else { return None };
-    (!is_of_disk(input)).then(|| (*now, input.clone()))
+    (!is_disk_result(input)).then(|| (*now, input.clone()))
 }
 
-fn is_of_disk(input: &Input) -> bool {
+fn is_disk_result(input: &Input) -> bool {
     match input {
         Input::Written(_)
         | Input::WriteFailed { .. }
@@ -195,13 +198,13 @@ fn is_of_disk(input: &Input) -> bool {
 }
 
 /// Replays the first steps without changes. Returns the output of the last one, and the role of the node after it.
-fn undisturbed(flight: &Flight, steps: usize) -> (Option<Output>, Option<SoftState>) {
+fn replay_unchanged(flight: &Flight, steps: usize) -> (Option<Output>, Option<SoftState>) {
     let mut player = flight.player();
     let mut last = None;
     for step in &flight.steps[..steps] {
         // The recording ended with this panic.
-        let Ok(Ok(said)) = caught(|| player.step(step)) else { break };
-        last = said;
+        let Ok(Ok(replayed)) = caught(|| player.step(step)) else { break };
+        last = replayed;
     }
     (last, player.node().standing())
 }
@@ -210,14 +213,14 @@ fn undisturbed(flight: &Flight, steps: usize) -> (Option<Output>, Option<SoftSta
 #[derive(Default)]
 struct Disk {
     /// Pending results, with their times.
-    due: VecDeque<(Instant, Input)>,
+    pending: VecDeque<(Instant, Input)>,
     unread: usize,
 }
 
 impl Disk {
     /// Starts an operation of the node.
-    fn asked(&mut self, now: Instant, output: &Output, build: impl FnOnce() -> Bytes) {
-        let done = match output {
+    fn start_operation(&mut self, now: Instant, output: &Output, build: impl FnOnce() -> Bytes) {
+        let result = match output {
             Output::Write(batch) => Input::Written(batch.id),
             Output::Read { id, .. } => Input::Read { id: *id, batches: Vec::new() },
             Output::SaveSnapshot(_) => Input::SnapshotSaved,
@@ -229,12 +232,12 @@ impl Disk {
             | Output::Gossip(_)
             | Output::Event(_) => return,
         };
-        self.due.push_back((now + DISK, done));
+        self.pending.push_back((now + DISK_LATENCY, result));
     }
 
     /// Removes a pending result that the recording has already delivered.
-    fn note_input(&mut self, input: &Input) {
-        self.due.retain(|(_, due)| match (due, input) {
+    fn record_input(&mut self, input: &Input) {
+        self.pending.retain(|(_, due)| match (due, input) {
             (Input::Written(due), Input::Written(id)) => due != id,
             (Input::Read { id: due, .. }, Input::Read { id, .. }) => due != id,
             (Input::SnapshotSaved, Input::SnapshotSaved) => false,
@@ -244,11 +247,11 @@ impl Disk {
     }
 
     fn next_at(&self) -> Option<Instant> {
-        self.due.front().map(|(at, _)| *at)
+        self.pending.front().map(|(at, _)| *at)
     }
 
     fn take(&mut self) -> Option<Input> {
-        let (_, input) = self.due.pop_front()?;
+        let (_, input) = self.pending.pop_front()?;
         if matches!(input, Input::Read { .. }) {
             self.unread += 1;
         }
@@ -259,10 +262,10 @@ impl Disk {
 /// The world of the node after the first difference.
 struct World<'a> {
     node: Node<StandIn>,
-    stage: ReplayTrace<'a>,
+    tracer: ReplayTrace<'a>,
     disk: Disk,
     /// Recorded inputs from outside the node, in order.
-    rest: VecDeque<(Instant, Input)>,
+    external_inputs: VecDeque<(Instant, Input)>,
     now: Instant,
 }
 
@@ -270,35 +273,35 @@ impl World<'_> {
     fn run(&mut self, until: Instant) -> Result<(), String> {
         self.drain()?;
         loop {
-            let others = self.rest.front().map(|(at, _)| *at);
-            let next = [self.disk.next_at(), others, self.node.deadline()].into_iter().flatten().min();
+            let next_external = self.external_inputs.front().map(|(at, _)| *at);
+            let next = [self.disk.next_at(), next_external, self.node.deadline()].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= until) else { return Ok(()) };
             self.now = self.now.max(next);
             let now = self.now;
             if self.disk.next_at().is_some_and(|at| at <= now) {
                 let input = self.disk.take();
-                self.tell(input);
-            } else if others.is_some_and(|at| at <= now) {
-                let input = self.rest.pop_front().map(|(_, input)| input);
-                self.tell(input);
+                self.deliver(input);
+            } else if next_external.is_some_and(|at| at <= now) {
+                let input = self.external_inputs.pop_front().map(|(_, input)| input);
+                self.deliver(input);
             } else {
-                self.stage.fires(now);
+                self.tracer.record_timeout(now);
                 self.node.handle_timeout(now);
             }
             self.drain()?;
         }
     }
 
-    fn tell(&mut self, input: Option<Input>) {
+    fn deliver(&mut self, input: Option<Input>) {
         let Some(input) = input else { return };
-        self.stage.note_input(self.now, &input);
+        self.tracer.record_input(self.now, &input);
         self.node.handle(self.now, input);
     }
 
-    fn act(&mut self, output: &Output) {
-        self.stage.said(output);
+    fn carry_out(&mut self, output: &Output) {
+        self.tracer.record_output(output);
         let node = &mut self.node;
-        self.disk.asked(self.now, output, || match node.poll_job() {
+        self.disk.start_operation(self.now, output, || match node.poll_job() {
             Some(rivven_cluster::node::Job::Snapshot(job)) => job.write(),
             _ => unreachable!("a snapshot job follows its announcement"),
         });
@@ -306,10 +309,10 @@ impl World<'_> {
 
     fn drain(&mut self) -> Result<(), String> {
         while let Some(output) = self.node.poll() {
-            self.act(&output);
+            self.carry_out(&output);
         }
         caught(|| self.node.assert_invariants())?;
-        self.stage.settles(&self.node);
+        self.tracer.record_state(&self.node);
         Ok(())
     }
 }

@@ -69,7 +69,7 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 /// Replays a flight from its beginning to its end.
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
-    let mut stage = ReplayTrace::new(flight, trace);
+    let mut tracer = ReplayTrace::new(flight, trace);
     let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, unsaid: 0 };
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
@@ -78,39 +78,39 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
             return played;
         }
     };
-    stage.settles(player.node());
+    tracer.record_state(player.node());
     for step in &flight.steps {
-        stage.before(step);
+        tracer.record_step(step);
         match caught(|| player.step(step)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(output))) => {
                 played.outputs += 1;
-                stage.said(&output);
+                tracer.record_output(&output);
             }
             Ok(Err(difference)) => {
                 played.ending = Ending::Differs(played.steps, difference);
                 return played;
             }
-            Err(text) => return panicked(flight, played, text),
+            Err(text) => return on_panic(flight, played, text),
         }
         if *step == Step::Settled {
             if let Err(text) = caught(|| player.node().assert_invariants()) {
                 played.ending = Ending::Broken(played.steps, text);
                 return played;
             }
-            stage.settles(player.node());
+            tracer.record_state(player.node());
         }
         played.steps += 1;
         played.unsaid = player.node().state_machine().missed();
     }
     if let Reason::Panicked(_) = flight.reason {
-        return at_the_panic(flight, played, player);
+        return ending_after_recorded_panic(flight, played, player);
     }
     played
 }
 
 /// Handles a panic. It is expected if the recording ended with it.
-fn panicked(flight: &Flight, mut played: Played, text: String) -> Played {
+fn on_panic(flight: &Flight, mut played: Played, text: String) -> Played {
     let rest = flight.steps.get(played.steps + 1..).unwrap_or_default();
     let is_last = rest.iter().all(|step| matches!(step, Step::Said(_)));
     played.ending = match &flight.reason {
@@ -125,9 +125,9 @@ fn panicked(flight: &Flight, mut played: Played, text: String) -> Played {
 /// Decides how a replay ended if the recorded node panicked after the last step.
 ///
 /// The panic was either in the next output or in the state machine.
-fn at_the_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>) -> Played {
+fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>) -> Played {
     if let Err(text) = caught(|| while player.poll().is_some() {}) {
-        return panicked(flight, played, text);
+        return on_panic(flight, played, text);
     }
     let missed = player.node().state_machine().missed();
     // The state machine panicked before it could answer these calls.
@@ -156,15 +156,15 @@ impl<'a> ReplayTrace<'a> {
     }
 
     /// Records the input of a step before it is replayed.
-    fn before(&mut self, step: &Step) {
+    fn record_step(&mut self, step: &Step) {
         match step {
-            Step::Input(now, input) => self.note_input(*now, input),
-            Step::Timeout(now) => self.fires(*now),
+            Step::Input(now, input) => self.record_input(*now, input),
+            Step::Timeout(now) => self.record_timeout(*now),
             Step::Output(_) | Step::Settled | Step::Said(_) => {}
         }
     }
 
-    fn note_input(&mut self, now: Instant, input: &Input) {
+    fn record_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
         let at = self.at();
         let node = self.node.value();
@@ -176,12 +176,12 @@ impl<'a> ReplayTrace<'a> {
         self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
     }
 
-    fn fires(&mut self, now: Instant) {
+    fn record_timeout(&mut self, now: Instant) {
         self.now = now;
         self.trace.record(self.at(), &Record::Timeout { node: self.node.value(), now: now.as_nanos() });
     }
 
-    fn said(&mut self, output: &Output) {
+    fn record_output(&mut self, output: &Output) {
         let at = self.at();
         self.trace.record(at, &Record::Output { node: self.node.value(), output });
         if let Output::Send { to: Peer::Node(to), message } = output {
@@ -191,7 +191,7 @@ impl<'a> ReplayTrace<'a> {
         }
     }
 
-    fn settles(&mut self, node: &Node<StandIn>) {
+    fn record_state(&mut self, node: &Node<StandIn>) {
         let at = self.at();
         let number = self.node.value();
         self.trace.draw(|picture| picture.settled(at, number, NodeView::of(node)));

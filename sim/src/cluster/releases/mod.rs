@@ -29,7 +29,7 @@ use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{FaultKind, Window};
 
 /// Faults that such a node does not have: its disk is sound, and its program is the key-value store.
-const WITHOUT: [FaultKind; 14] = [
+const EXCLUDED_FAULTS: [FaultKind; 14] = [
     FaultKind::BitRot,
     FaultKind::Clone,
     FaultKind::DiskFills,
@@ -49,7 +49,7 @@ const WITHOUT: [FaultKind; 14] = [
 /// Returns the scenario of a seed, if its nodes are upgraded and have a segment log.
 #[must_use]
 pub fn upgrade(seed: u64) -> Option<Scenario> {
-    let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &WITHOUT.into());
+    let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &EXCLUDED_FAULTS.into());
     let shape = &mut scenario.shape;
     // A release has no knobs, and the world cannot see it shut down gracefully.
     shape.program = Program::Map;
@@ -114,7 +114,7 @@ impl Release {
             segment_bytes,
         };
         let mut node = ReleasedNode::launch(self);
-        let turn = node.ask::<Result<Turn, Refusal>>(&start)?;
+        let turn = node.call::<Result<Turn, Refusal>>(&start)?;
         Ok((node, turn))
     }
 }
@@ -149,24 +149,25 @@ impl ReleasedNode {
     }
 
     /// Sends a request and waits for the response.
-    fn ask<T: serde::de::DeserializeOwned>(&mut self, what: &impl serde::Serialize) -> T {
-        let answer = protocol::write(&mut self.stdin, what).and_then(|()| protocol::read(&mut self.stdout));
-        answer.unwrap_or_else(|error| panic!("the node of the release has ended: {error}"))
+    fn call<T: serde::de::DeserializeOwned>(&mut self, request: &impl serde::Serialize) -> T {
+        let response =
+            protocol::write(&mut self.stdin, request).and_then(|()| protocol::read(&mut self.stdout));
+        response.unwrap_or_else(|error| panic!("the node of the release has ended: {error}"))
     }
 
     /// Passes an input to the node.
     pub(crate) fn handle(&mut self, now: Instant, input: Input) -> Turn {
-        self.ask(&Call::Handle(now, input))
+        self.call(&Call::Handle(now, input))
     }
 
     /// Handles the timers that are due.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Turn {
-        self.ask(&Call::Timeout(now))
+        self.call(&Call::Timeout(now))
     }
 
     /// Ends the node and returns its files. The last write never happened if it `is_lost`.
     pub(crate) fn stop(mut self, is_lost: bool) -> Files {
-        self.ask(&Call::Stop { is_lost })
+        self.call(&Call::Stop { is_lost })
     }
 }
 

@@ -23,8 +23,8 @@ pub fn ask<A: Application>(
     end: Duration,
     question: &Question,
 ) -> Answer {
-    search(end, question, &|at, draw| {
-        breaks(scenario, &|| Erased::new(app()), rule, at, draw, &question.ignored)
+    search(end, question, &|at, attempt| {
+        violates(scenario, &|| Erased::new(app()), rule, at, attempt, &question.ignored)
     })
 }
 
@@ -34,20 +34,20 @@ pub fn ask_built_in(scenario: &Scenario, rule: Rule, end: Duration, question: &Q
     ask(scenario, &|| DefaultApp::new(&scenario.shape), rule, end, question)
 }
 
-/// Checks that the run breaks the rule when its random draws change at the time `at`. `draw` numbers the attempt.
-fn breaks<'a>(
+/// Checks that the run breaks the rule when its random draws change at the time `at`. `attempt` numbers the attempt.
+fn violates<'a>(
     scenario: &Scenario,
     app: &dyn Fn() -> Erased<'a>,
     rule: Rule,
     at: Duration,
-    draw: u64,
+    attempt: u64,
     ignored: &BTreeSet<Rule>,
 ) -> bool {
     let report = contain(|report| {
         let options = Options { ignored: ignored.clone(), ..Options::default() };
         let mut world = World::new(scenario.clone(), app(), options);
         if world.play_until(at) {
-            world.redraw(scenario.root().child("other luck", draw));
+            world.redraw(scenario.root().child("other luck", attempt));
         }
         *report = world.run();
     });

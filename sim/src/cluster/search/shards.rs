@@ -124,15 +124,15 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
             return Err(ShardError::Twice(number));
         }
     }
-    let (first, example) = by_number.first_key_value().ok_or(ShardError::Nothing)?;
-    let whole = |shard: &Shard| {
+    let (first, first_shard) = by_number.first_key_value().ok_or(ShardError::Nothing)?;
+    let sweep_of = |shard: &Shard| {
         let (_, shard_count) = shard.order.shard;
         let order = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
         (shard.commit.clone(), order)
     };
-    let (commit, order) = whole(example);
+    let (commit, order) = sweep_of(first_shard);
     for (number, shard) in &by_number {
-        if whole(shard) != (commit.clone(), order.clone()) {
+        if sweep_of(shard) != (commit.clone(), order.clone()) {
             return Err(ShardError::Different(*first, *number));
         }
         if !shard.is_whole {

@@ -39,7 +39,9 @@ pub fn shrink_in_parallel(
     let rule = violation.rule;
     let fail = |scenarios: &[Scenario]| {
         std::thread::scope(|scope| {
-            let runs = Vec::from_iter(scenarios.iter().map(|it| scope.spawn(move || failure(run(it), rule))));
+            let runs = Vec::from_iter(
+                scenarios.iter().map(|candidate| scope.spawn(move || failure(run(candidate), rule))),
+            );
             runs.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
         })
     };
@@ -129,9 +131,9 @@ impl Shrink for Scenario {
             .faults
             .iter()
             .filter(|window| window.ends > self.shape.faults_until && !window.fault.kind().is_graceful());
-        let mut broken = damaged_nodes(&self.faults);
-        broken.extend(lasting.flat_map(|window| window.fault.victims()));
-        broken.len() <= budget(&self.shape, voters_taken(&self.faults))
+        let mut faulty = damaged_nodes(&self.faults);
+        faulty.extend(lasting.flat_map(|window| window.fault.victims()));
+        faulty.len() <= budget(&self.shape, voters_taken(&self.faults))
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Device {
     attachment: u64,
     files: SimFolder,
     /// For each recent command of the device, the number of recent changes of the files before it.
-    order: Arc<Mutex<Vec<usize>>>,
+    file_changes_before: Arc<Mutex<Vec<usize>>>,
     reuse: Arc<Mutex<Reuse>>,
 }
 
@@ -70,7 +70,7 @@ impl Default for Device {
             disk: Arc::default(),
             attachment: 0,
             files: SimFolder::existing(),
-            order: Arc::default(),
+            file_changes_before: Arc::default(),
             reuse: Arc::default(),
         }
     }
@@ -151,11 +151,11 @@ impl Device {
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
     pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
-        let written = self.reachable()?.now().seen().allocated();
+        let written = self.lock_disk()?.now().seen().allocated();
         let used = to_usize(used_bytes).min(written);
         let before = self.allocated_bytes();
         let allocated = before.max(used);
-        self.files.allocate_beside(allocated - before)?;
+        self.files.allocate_for_device(allocated - before)?;
         *lock(&self.reuse) = Reuse { spare_bytes: allocated - used, remapped_bytes: written - allocated };
         Ok(to_u64(allocated - used))
     }
@@ -166,14 +166,14 @@ impl Device {
     }
 
     /// Charges the space of the device to the disk that it shares with its files.
-    fn measure(&self) {
-        self.files.set_beside(self.allocated_bytes());
+    fn update_usage(&self) {
+        self.files.set_device_bytes(self.allocated_bytes());
     }
 
     /// Reports all commands as done. Unsynced writes can still be lost.
     pub fn settle(&self) {
         lock(&self.disk).settle();
-        lock(&self.order).clear();
+        lock(&self.file_changes_before).clear();
         self.files.settle();
     }
 
@@ -192,13 +192,16 @@ impl Device {
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
-        let order = core::mem::take(&mut *lock(&self.order));
-        let done = below(random, order.len() + self.files.pending() + 1);
-        let device_done =
-            order.iter().enumerate().filter(|(index, file_changes)| index + *file_changes < done).count();
+        let file_changes_before = core::mem::take(&mut *lock(&self.file_changes_before));
+        let done = below(random, file_changes_before.len() + self.files.pending() + 1);
+        let device_done = file_changes_before
+            .iter()
+            .enumerate()
+            .filter(|(index, file_changes)| index + *file_changes < done)
+            .count();
         let mut loss = lock(&self.disk).cut_after(device_done, cut, random);
         loss += self.files.cut_after(done - device_done, cut, &mut random.clone());
-        self.measure();
+        self.update_usage();
         loss
     }
 
@@ -214,10 +217,10 @@ impl Device {
         if !lock(&self.disk).now().seen().is_empty() {
             return Ok(());
         }
-        let beside = Device::default();
-        drop(RedbStorage::open_backend(beside.attach(), place, owner)?);
-        beside.settle();
-        self.replace(beside.image());
+        let staging = Device::default();
+        drop(RedbStorage::open_backend(staging.attach(), place, owner)?);
+        staging.settle();
+        self.replace(staging.image());
         Ok(())
     }
 
@@ -231,12 +234,12 @@ impl Device {
         lock(&self.disk).replace(CachedFile::of(image));
         *lock(&self.reuse) = Reuse::default();
         self.settle();
-        self.measure();
+        self.update_usage();
     }
 
     pub(crate) fn replace_files(&self, image: Image) {
         self.files.replace(image);
-        self.files.keep_own_name();
+        self.files.make_own_name_durable();
     }
 
     /// Flips a few stored bits permanently. Returns how many.
@@ -246,23 +249,23 @@ impl Device {
             return 0;
         }
         // Most of the file is empty. Bytes in use are hit more often than empty ones.
-        let used: Vec<usize> = (0..image.len()).filter(|place| image[*place] != 0).collect();
+        let used: Vec<usize> = (0..image.len()).filter(|offset| image[*offset] != 0).collect();
         let flips = random.between(1, 9);
         for _ in 0..flips {
             let anywhere = below(random, image.len());
             let in_use = below(random, used.len().max(1));
-            let place = match used.get(in_use) {
-                Some(&place) if random.chance(3, 4) => place,
+            let offset = match used.get(in_use) {
+                Some(&offset) if random.chance(3, 4) => offset,
                 _ => anywhere,
             };
             let bit = 1 << random.below(8);
-            lock(&self.disk).change(|file| file.flip(place, bit));
+            lock(&self.disk).change(|file| file.flip(offset, bit));
         }
         flips
     }
 
     /// Locks the disk, unless the process of this handle has ended.
-    fn reachable(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
+    fn lock_disk(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
         let disk = lock(&self.disk);
         if disk.ended == self.attachment {
             return Ok(disk);
@@ -271,7 +274,7 @@ impl Device {
     }
 
     fn push(&self, command: Command) -> Result<(), io::Error> {
-        let mut disk = self.reachable()?;
+        let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -279,17 +282,17 @@ impl Device {
             let growth = disk.now().seen().growth(*offset..offset + data.len());
             let mut reuse = lock(&self.reuse);
             let remapped = growth.min(reuse.spare_bytes);
-            self.files.allocate_beside(growth - remapped)?;
+            self.files.allocate_for_device(growth - remapped)?;
             reuse.spare_bytes -= remapped;
             reuse.remapped_bytes += remapped;
         }
-        lock(&self.order).push(self.files.pending());
+        lock(&self.file_changes_before).push(self.files.pending());
         disk.push(command);
         Ok(())
     }
 
     /// Returns the offset at which a write ends up. A misdirected write stays inside the file, as on a real disk.
-    fn directed(&self, offset: usize, length: usize) -> usize {
+    fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
         let pages = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
         if pages == 0 {
@@ -303,11 +306,11 @@ impl Device {
 #[cfg(feature = "redb")]
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
-        Ok(to_u64(self.reachable()?.now().seen().len()))
+        Ok(to_u64(self.lock_disk()?.now().seen().len()))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        let disk = self.reachable()?;
+        let disk = self.lock_disk()?;
         if disk.disk_faults.is_unreadable {
             return Err(io::Error::other("the medium cannot be read"));
         }
@@ -317,13 +320,13 @@ impl StorageBackend for Device {
 
     fn set_len(&self, length: u64) -> Result<(), io::Error> {
         self.push(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))?;
-        self.measure();
+        self.update_usage();
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), io::Error> {
-        let mut disk = self.reachable()?;
-        lock(&self.order).push(self.files.pending());
+        let mut disk = self.lock_disk()?;
+        lock(&self.file_changes_before).push(self.files.pending());
         if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
             let drops_pages = disk.disk_faults.drops_pages;
             disk.push(Command::FailedSync(drops_pages));
@@ -334,7 +337,7 @@ impl StorageBackend for Device {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        let offset = self.directed(usize::try_from(offset).map_err(io::Error::other)?, data.len());
+        let offset = self.actual_offset(usize::try_from(offset).map_err(io::Error::other)?, data.len());
         self.push(Command::Write(offset, Bytes::copy_from_slice(data)))
     }
 }

@@ -86,13 +86,13 @@ impl<C: Contents> BusyDisk<C> {
     pub fn cut_after(&mut self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
         self.ended += 1;
         let recent = core::mem::take(&mut self.recent);
-        let (done, never) = recent.split_at(after.min(recent.len()));
+        let (done, not_done) = recent.split_at(after.min(recent.len()));
         for command in done.iter() {
             self.settled.apply(command);
         }
         let mut loss = Loss::default();
         if cut == Cut::Killed {
-            if let Some(command) = never.first() {
+            if let Some(command) = not_done.first() {
                 self.settled.apply_some(command, random);
             }
             if random.chance(1, 2) {
@@ -102,7 +102,7 @@ impl<C: Contents> BusyDisk<C> {
             loss = self.settled.lose_power(cut, random);
         }
         // The process waits for each sync, so the disk never received the rest.
-        loss.undone = never.iter().map(C::sectors).sum::<u64>();
+        loss.undone = not_done.iter().map(C::sectors).sum::<u64>();
         self.now = self.settled.clone();
         loss
     }

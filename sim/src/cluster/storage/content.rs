@@ -101,9 +101,9 @@ impl Content {
     }
 
     /// Flips bits of a byte, if the file has it.
-    pub fn flip(&mut self, place: usize, bits: u8) {
-        if place < self.length {
-            self.write(place, &Bytes::copy_from_slice(&[self[place] ^ bits]));
+    pub fn flip(&mut self, offset: usize, bits: u8) {
+        if offset < self.length {
+            self.write(offset, &Bytes::copy_from_slice(&[self[offset] ^ bits]));
         }
     }
 }
@@ -123,9 +123,9 @@ impl From<Vec<u8>> for Content {
 impl Index<usize> for Content {
     type Output = u8;
 
-    fn index(&self, place: usize) -> &u8 {
-        assert!(place < self.length, "the file ends at {}", self.length);
-        &self.pages[place / PAGE_BYTES][place % PAGE_BYTES]
+    fn index(&self, offset: usize) -> &u8 {
+        assert!(offset < self.length, "the file ends at {}", self.length);
+        &self.pages[offset / PAGE_BYTES][offset % PAGE_BYTES]
     }
 }
 
@@ -152,18 +152,18 @@ mod tests {
 
     #[test]
     fn content_behaves_like_plain_bytes_and_clones_are_isolated() {
-        let mut choices = Seed::new(1).stream("content", 0);
+        let mut rng = Seed::new(1).stream("content", 0);
         let mut content = Content::default();
         let mut plain = Vec::<u8>::new();
         let mut copies = Vec::new();
         for step in 0..2000_u32 {
-            let place = below(&mut choices, plain.len() + 5000);
-            if choices.chance(1, 10) {
+            let place = below(&mut rng, plain.len() + 5000);
+            if rng.chance(1, 10) {
                 content.set_length(place);
                 plain.resize(place, 0);
             } else {
                 let fill = u8::try_from(step % 251).unwrap();
-                let length = if choices.chance(1, 2) { 1 << choices.below(15) } else { choices.below(300) };
+                let length = if rng.chance(1, 2) { 1 << rng.below(15) } else { rng.below(300) };
                 let bytes = vec![fill; to_usize(length)];
                 let end = (place + bytes.len()).max(plain.len());
                 plain.resize(if bytes.is_empty() { plain.len().max(place) } else { end }, 0);

@@ -38,19 +38,19 @@ struct Space {
     /// Bytes that all files may have together, if there is a limit.
     capacity: Option<usize>,
     /// Whether a write has failed because of it.
-    has_refused: bool,
+    has_run_out: bool,
     /// Bytes of a block device on the same disk.
-    beside: usize,
+    device_bytes: usize,
 }
 
 impl Space {
     fn free(&self, files: &Files) -> Option<usize> {
-        self.capacity.map(|capacity| capacity.saturating_sub(files.used() + self.beside))
+        self.capacity.map(|capacity| capacity.saturating_sub(files.used() + self.device_bytes))
     }
 
     fn admit(&mut self, files: &Files, growth: usize) -> io::Result<()> {
         if growth > 0 && self.free(files).is_some_and(|free| free < growth) {
-            self.has_refused = true;
+            self.has_run_out = true;
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -64,7 +64,7 @@ type Names = SortedMap<String, u64>;
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     /// Whether the name of the folder itself is durable.
-    is_named: bool,
+    is_own_name_durable: bool,
     /// Names as processes see them.
     seen: Arc<Names>,
     /// Names that survive a power loss.
@@ -148,7 +148,7 @@ impl SimFolder {
 
     /// Checks that one of these changes creates, renames or removes a file.
     pub fn is_renaming(&self) -> bool {
-        lock(&self.disk).recent().iter().any(|Change(what)| matches!(what, FileOperation::Name(_)))
+        lock(&self.disk).recent().iter().any(|Change(operation)| matches!(operation, FileOperation::Name(_)))
     }
 
     /// Ends the process at a random point of its recent changes. Returns what was lost.
@@ -183,7 +183,7 @@ impl SimFolder {
     /// Creates an empty folder that no power loss removes.
     pub(super) fn existing() -> SimFolder {
         let folder = SimFolder::default();
-        folder.keep_own_name();
+        folder.make_own_name_durable();
         folder
     }
 
@@ -191,8 +191,8 @@ impl SimFolder {
         lock(&self.disk).change(Contents::evict);
     }
 
-    pub(super) fn keep_own_name(&self) {
-        lock(&self.disk).change(|files| files.is_named = true);
+    pub(super) fn make_own_name_durable(&self) {
+        lock(&self.disk).change(|files| files.is_own_name_durable = true);
     }
 
     /// Replaces the contents.
@@ -224,14 +224,15 @@ impl SimFolder {
             let Some(file) = file else { return 0 };
             let Some(bytes) = image.files.get(file).filter(|bytes| !bytes.is_empty()) else { continue };
             // The used part of a file is hit more often than the empty rest.
-            let used = (0..bytes.len()).rfind(|place| bytes[*place] != 0).unwrap_or(0) + 1;
+            let used = (0..bytes.len()).rfind(|position| bytes[*position] != 0).unwrap_or(0) + 1;
             let end = if random.chance(3, 4) { used } else { bytes.len() };
-            let place = if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
+            let position =
+                if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
             // In half of the cases the disk detects the damage, and the sector becomes unreadable.
             let bit = random.below(16);
             lock(&self.disk).change(|files| match bit {
-                0..8 => files.file(*file).flip(place, 1 << bit),
-                _ => files.file(*file).lose_sector(place),
+                0..8 => files.file(*file).flip(position, 1 << bit),
+                _ => files.file(*file).lose_sector(position),
             });
         }
         flips
@@ -252,11 +253,11 @@ impl SimFolder {
     /// Inverts three bytes of a file, if it exists, which is more than a checksum corrects.
     ///
     /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
-    pub(crate) fn garble(&self, name: &str, at: usize) {
+    pub(crate) fn corrupt(&self, name: &str, at: usize) {
         lock(&self.disk).change(|files| {
             if let Some(file) = files.disk.get(name).or(files.seen.get(name)).copied() {
-                for place in at..at + 3 {
-                    files.file(file).flip(place, 0xff);
+                for position in at..at + 3 {
+                    files.file(file).flip(position, 0xff);
                 }
             }
         });
@@ -288,9 +289,9 @@ impl SimFolder {
     }
 
     /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file frees space.
-    pub(crate) fn limit(&self, room: Option<u64>) {
-        let room = room.and_then(|room| usize::try_from(room).ok());
-        lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
+    pub(crate) fn limit(&self, free_space: Option<u64>) {
+        let free_space = free_space.and_then(|free_space| usize::try_from(free_space).ok());
+        lock(&self.space).capacity = free_space.map(|free_space| lock(&self.disk).now().used() + free_space);
     }
 
     /// Lifts that limit for one action.
@@ -312,35 +313,35 @@ impl SimFolder {
     }
 
     /// Takes space for the block device on the same disk.
-    pub(super) fn allocate_beside(&self, bytes: usize) -> io::Result<()> {
+    pub(super) fn allocate_for_device(&self, bytes: usize) -> io::Result<()> {
         let disk = lock(&self.disk);
         let mut space = lock(&self.space);
         space.admit(disk.now(), bytes)?;
-        space.beside += bytes;
+        space.device_bytes += bytes;
         Ok(())
     }
 
-    pub(super) fn set_beside(&self, bytes: usize) {
-        lock(&self.space).beside = bytes;
+    pub(super) fn set_device_bytes(&self, bytes: usize) {
+        lock(&self.space).device_bytes = bytes;
     }
 
     /// Checks whether a write has failed for lack of space.
     pub(crate) fn has_lacked_room(&self) -> bool {
-        lock(&self.space).has_refused
+        lock(&self.space).has_run_out
     }
 
     pub(crate) fn forget_lack_of_room(&self) {
-        lock(&self.space).has_refused = false;
+        lock(&self.space).has_run_out = false;
     }
 
     /// Locks the disk, unless the process of this handle has ended.
-    fn reachable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+    fn lock_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
         let disk = lock(&self.disk);
         if disk.ended == self.attachment { Ok(disk) } else { Err(io::Error::other("the process has ended")) }
     }
 
-    fn readable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
-        let disk = self.reachable()?;
+    fn lock_readable_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+        let disk = self.lock_disk()?;
         if disk.disk_faults.is_unreadable {
             Err(io::Error::other("the disk cannot be read"))
         } else {
@@ -348,16 +349,16 @@ impl SimFolder {
         }
     }
 
-    fn change(&self, mut what: FileOperation) -> io::Result<()> {
-        let mut disk = self.reachable()?;
+    fn change(&self, mut operation: FileOperation) -> io::Result<()> {
+        let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let FileOperation::Write(file, offset, bytes) = &what {
+        if let FileOperation::Write(file, offset, bytes) = &operation {
             lock(&self.space)
                 .admit(disk.now(), (offset + bytes.len()).saturating_sub(disk.now().length(*file)))?;
         }
-        if let FileOperation::Write(file, offset, _) = &mut what
+        if let FileOperation::Write(file, offset, _) = &mut operation
             && let Some(sectors) = disk.disk_faults.misdirects_by
         {
             let length = disk.now().length(*file);
@@ -365,20 +366,20 @@ impl SimFolder {
             *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
         }
-        disk.push(Change(what));
+        disk.push(Change(operation));
         Ok(())
     }
 
     /// Carries out `synced`. If a fault fails the sync, carries out what `failed` returns instead.
-    fn sync_some(
+    fn sync_or_fail(
         &self,
         synced: FileOperation,
         failed: impl FnOnce(DiskFaults) -> Option<FileOperation>,
     ) -> io::Result<()> {
-        let mut disk = self.reachable()?;
+        let mut disk = self.lock_disk()?;
         if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
-            if let Some(what) = failed(disk.disk_faults) {
-                disk.push(Change(what));
+            if let Some(operation) = failed(disk.disk_faults) {
+                disk.push(Change(operation));
             }
             return Err(io::Error::other("the sync failed"));
         }
@@ -414,7 +415,7 @@ impl Files {
     fn of(image: Image) -> Files {
         let Image { names, files } = image;
         Files {
-            is_named: !names.is_empty(),
+            is_own_name_durable: !names.is_empty(),
             seen: Arc::new(names.clone()),
             disk: Arc::new(names),
             unsynced: Vec::new(),
@@ -467,8 +468,8 @@ fn rename(names: &mut Arc<Names>, change: &NameChange) {
 impl Contents for Files {
     type Command = Change;
 
-    fn apply(&mut self, Change(what): &Change) {
-        match what {
+    fn apply(&mut self, Change(operation): &Change) {
+        match operation {
             FileOperation::Name(change) => {
                 if let NameChange::Add(_, file) = change {
                     self.last_file = *file;
@@ -484,7 +485,7 @@ impl Contents for Files {
                 let kept = BTreeSet::from_iter(self.seen.values().chain(&self.held).copied());
                 self.files.retain(|file, _| kept.contains(file));
             }
-            FileOperation::SyncOwnName => self.is_named = true,
+            FileOperation::SyncOwnName => self.is_own_name_durable = true,
             FileOperation::Write(file, offset, bytes) => {
                 self.last_write = Extent { file: *file, offset: *offset, length: bytes.len() };
                 self.file(*file).write(*offset, bytes);
@@ -495,14 +496,14 @@ impl Contents for Files {
         }
     }
 
-    fn apply_some(&mut self, Change(what): &Change, random: &mut Stream) {
-        if let FileOperation::Write(file, offset, bytes) = what {
+    fn apply_some(&mut self, Change(operation): &Change, random: &mut Stream) {
+        if let FileOperation::Write(file, offset, bytes) = operation {
             self.file(*file).write_some(*offset, bytes, random);
         }
     }
 
-    fn sectors(Change(what): &Change) -> u64 {
-        match what {
+    fn sectors(Change(operation): &Change) -> u64 {
+        match operation {
             FileOperation::Write(_, _, bytes) => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
             FileOperation::Name(_)
             | FileOperation::SyncNames
@@ -521,7 +522,7 @@ impl Contents for Files {
 
     fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
         let keeps_all_names = random.chance(1, 2);
-        if !self.is_named && (cut == Cut::Lost || !keeps_all_names) {
+        if !self.is_own_name_durable && (cut == Cut::Lost || !keeps_all_names) {
             *self = Files { last_file: self.last_file, ..Files::default() };
             return Loss::default();
         }
@@ -545,17 +546,17 @@ impl Folder for SimFolder {
     type File = SimFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.readable()?.now().seen.keys().cloned().collect())
+        Ok(self.lock_readable_disk()?.now().seen.keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.readable()?.now().seen.get(name).copied();
+        let file = self.lock_readable_disk()?.now().seen.get(name).copied();
         let file = file.ok_or(io::ErrorKind::NotFound)?;
         Ok(SimFile { folder: self.clone(), file, is_held: false })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.reachable()?.now().last_file + 1;
+        let file = self.lock_disk()?.now().last_file + 1;
         self.change(FileOperation::Name(NameChange::Add(name.to_owned(), file)))?;
         Ok(SimFile { folder: self.clone(), file, is_held: false })
     }
@@ -570,11 +571,11 @@ impl Folder for SimFolder {
 
     fn sync(&self) -> io::Result<()> {
         // The unsynced names are still in the journal, so a later sync can succeed.
-        self.sync_some(FileOperation::SyncNames, |_| None)
+        self.sync_or_fail(FileOperation::SyncNames, |_| None)
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.sync_some(FileOperation::SyncOwnName, |_| None)
+        self.sync_or_fail(FileOperation::SyncOwnName, |_| None)
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -613,8 +614,8 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         if self.is_held {
             lock(&self.folder.disk).change(|files| {
-                if let Some(place) = files.held.iter().position(|held| *held == self.file) {
-                    files.held.swap_remove(place);
+                if let Some(position) = files.held.iter().position(|held| *held == self.file) {
+                    files.held.swap_remove(position);
                 }
             });
         }
@@ -623,13 +624,13 @@ impl Drop for SimFile {
 
 impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
-        let disk = self.folder.reachable()?;
+        let disk = self.folder.lock_disk()?;
         let length = disk.now().length(self.file);
         Ok(to_u64(length))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let disk = self.folder.readable()?;
+        let disk = self.folder.lock_readable_disk()?;
         let from = to_usize(offset);
         let Some(file) = disk.now().files.get(&self.file) else {
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
@@ -647,7 +648,7 @@ impl FileBytes for SimFile {
 
     fn sync(&mut self) -> io::Result<()> {
         let file = self.file;
-        self.folder.sync_some(FileOperation::SyncFile(file), |disk_faults| {
+        self.folder.sync_or_fail(FileOperation::SyncFile(file), |disk_faults| {
             Some(FileOperation::FailSync(file, disk_faults.drops_pages))
         })
     }

@@ -104,16 +104,16 @@ pub fn restore(
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.
 fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
-    let mut choices = Seed::new(wall.0.into()).stream("damaged backups", 0);
+    let mut rng = Seed::new(wall.0.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPIES {
         let mut file = copy.file.clone();
-        let place = choices.below(to_u64(file.len()));
-        file[to_usize(place)] ^= 1 << choices.below(8);
+        let offset = rng.below(to_u64(file.len()));
+        file[to_usize(offset)] ^= 1 << rng.below(8);
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
         let restored = Backup::open(&file[..], owner).and_then(|backup| match backup.check_database() {
             Ok(()) => backup.at(wall).restore_to(&SimFolder::default().attach(), open).map(drop),
             Err(_) => backup.verify(),
         });
-        assert!(restored.is_err(), "a backup with a flipped bit in byte {place} is restored");
+        assert!(restored.is_err(), "a backup with a flipped bit in byte {offset} is restored");
     }
 }

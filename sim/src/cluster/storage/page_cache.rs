@@ -56,8 +56,8 @@ impl CachedFile {
     }
 
     /// Makes the disk unable to read the sector with this byte, until it is written again.
-    pub fn lose_sector(&mut self, place: usize) {
-        self.bad.insert(place / SECTOR_BYTES);
+    pub fn lose_sector(&mut self, offset: usize) {
+        self.bad.insert(offset / SECTOR_BYTES);
     }
 
     /// Checks whether the disk can read these bytes.
@@ -148,9 +148,9 @@ impl CachedFile {
     pub fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty) {
-            let stays_whole = random.chance(1, 2);
+            let write_survives = random.chance(1, 2);
             let Change::Write(offset, bytes) = &change else {
-                if cut != Cut::Lost && stays_whole {
+                if cut != Cut::Lost && write_survives {
                     apply(&mut self.disk, &change);
                 }
                 continue;
@@ -158,13 +158,13 @@ impl CachedFile {
             for begin in (0..bytes.len()).step_by(SECTOR_BYTES) {
                 let sector = bytes.slice(begin..bytes.len().min(begin + SECTOR_BYTES));
                 loss.written += 1;
-                let stays = match cut {
+                let survives = match cut {
                     Cut::Killed => true,
                     Cut::Lost => false,
-                    Cut::Reordered => stays_whole,
+                    Cut::Reordered => write_survives,
                     Cut::Torn => random.chance(1, 2),
                 };
-                if stays {
+                if survives {
                     self.disk.write(offset + begin, &sector);
                 } else {
                     loss.lost += 1;
@@ -177,9 +177,9 @@ impl CachedFile {
     }
 
     /// Flips a bit on the disk and in memory.
-    pub fn flip(&mut self, place: usize, bit: u8) {
-        self.disk.flip(place, bit);
-        self.seen.flip(place, bit);
+    pub fn flip(&mut self, offset: usize, bit: u8) {
+        self.disk.flip(offset, bit);
+        self.seen.flip(offset, bit);
     }
 }
 

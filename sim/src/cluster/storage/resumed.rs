@@ -22,21 +22,22 @@ pub(crate) fn with_batches<F: Folder>(
     folder: F,
     owner: &Owner,
 ) -> Result<Durable, StorageError> {
-    let whole = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
+    let full_read = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
     // A marker beside the log tells a fresh store from one that replaces a damaged one.
-    let is_marked = resumed.standing == FormationState::Damaged && whole.standing == FormationState::Fresh;
+    let is_marked =
+        resumed.standing == FormationState::Damaged && full_read.standing == FormationState::Fresh;
     let equal = [
-        ("boot number", resumed.boot == whole.boot),
-        ("formation state", resumed.standing == whole.standing || is_marked),
-        ("snapshot", resumed.snapshot == whole.snapshot),
-        ("entries", resumed.entries == whole.entries),
-        ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&whole.logs))),
-        ("hard state", resumed.hard_state == whole.hard_state),
+        ("boot number", resumed.boot == full_read.boot),
+        ("formation state", resumed.standing == full_read.standing || is_marked),
+        ("snapshot", resumed.snapshot == full_read.snapshot),
+        ("entries", resumed.entries == full_read.entries),
+        ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&full_read.logs))),
+        ("hard state", resumed.hard_state == full_read.hard_state),
     ];
-    if let Some((what, _)) = equal.into_iter().find(|(_, is_equal)| !is_equal) {
-        panic!("a start from the checkpoint and a full read differ in the {what}");
+    if let Some((part, _)) = equal.into_iter().find(|(_, is_equal)| !is_equal) {
+        panic!("a start from the checkpoint and a full read differ in the {part}");
     }
-    Ok(with_listed(resumed, &whole.logs))
+    Ok(with_listed(resumed, &full_read.logs))
 }
 
 /// Checks that a start has found logs with the offsets and epochs of these batches.
@@ -89,8 +90,8 @@ pub(crate) fn check_producers(found: &Durable, was_truncated: impl Fn(PartitionI
         let whole = log.batches().filter(|batch| batch.first >= log.start());
         let latest: SortedMap<_, _> =
             whole.filter_map(|batch| Some((batch.stamp?.producer, (batch.stamp?, batch)))).collect();
-        for (stamp, batch) in latest.into_values() {
-            let is_known = matches!(summary.producers.judge(stamp, batch.count), Sequel::Repeats(found) if found.first == batch.first);
+        for (sequence, batch) in latest.into_values() {
+            let is_known = matches!(summary.producers.judge(sequence, batch.count), Sequel::Repeats(found) if found.first == batch.first);
             assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
         }
     }

@@ -61,7 +61,7 @@ impl DatabaseDisk {
     }
 
     /// Records that the node has restored a snapshot, which syncs the state that it had unless the database fails.
-    pub(super) fn has_restored(&mut self, stored: &Stored) {
+    pub(super) fn on_restored(&mut self, stored: &Stored) {
         self.settle();
         self.keeps_state |= stored.can_keep_state();
     }
@@ -138,7 +138,7 @@ impl NodeDisk {
     }
 
     /// Returns the contents of a survivor's database, if they do not follow from the log that it had.
-    pub(super) fn rows_apart_from_log(
+    pub(super) fn rows_not_from_log(
         &mut self,
         binary: Binary<'_, impl Application>,
         held: &Held,
@@ -153,8 +153,8 @@ impl NodeDisk {
         };
         self.with_machine(binary, |_, machine| {
             verify_database(&held.durable, machine)?;
-            let is_apart = machine.stored().is_some_and(|stored| !stored.follows_log(last.index));
-            Ok(if is_apart { Contents::of(machine) } else { None })
+            let differs_from_log = machine.stored().is_some_and(|stored| !stored.follows_log(last.index));
+            Ok(if differs_from_log { Contents::of(machine) } else { None })
         })
     }
 

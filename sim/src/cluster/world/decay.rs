@@ -5,7 +5,7 @@ use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
-use super::listing::Listing;
+use super::inventory::Inventory;
 use crate::cluster::storage::folder::SimFolder;
 
 /// Size of a log segment in bytes: small, so that a run fills many segments.
@@ -25,9 +25,9 @@ impl Decay {
     /// Plans damage to the payload of a batch, or with `is_hole` to what precedes it.
     ///
     /// The last segment is spared, because damage to the last write looks like a crash.
-    pub(super) fn aim(
+    pub(super) fn plan(
         folder: &SimFolder,
-        listing: &Listing,
+        inventory: &Inventory,
         owner: &Owner,
         partition: PartitionId,
         batch: &Batch,
@@ -45,9 +45,9 @@ impl Decay {
         let mut lost = Vec::new();
         let mut store = resume(&copy, owner).ok()?;
         copy.settle();
-        copy.garble(&segment, at);
+        copy.corrupt(&segment, at);
         while let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) {
-            lost.extend(found.damaged.iter().flat_map(|(id, offsets)| listing.batches_in(*id, offsets)));
+            lost.extend(found.damaged.iter().flat_map(|(id, offsets)| inventory.batches_in(*id, offsets)));
             if found.ends_pass {
                 return Some(Decay { segment, at, is_hole, lost });
             }
@@ -55,11 +55,11 @@ impl Decay {
         None
     }
 
-    pub(super) fn strike(self, folder: &SimFolder, listing: &mut Listing) {
-        folder.garble(&self.segment, self.at);
-        listing.decay(self.lost);
+    pub(super) fn apply(self, folder: &SimFolder, inventory: &mut Inventory) {
+        folder.corrupt(&self.segment, self.at);
+        inventory.decay(self.lost);
         if self.is_hole {
-            listing.holes.push((self.segment, self.at));
+            inventory.holes.push((self.segment, self.at));
         }
     }
 }
@@ -67,11 +67,11 @@ impl Decay {
 /// Undoes the damage that the node has not replaced yet, if it cannot start with it.
 ///
 /// It may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
-pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner: &Owner) {
-    listing.snapshots.undo(folder);
-    if !listing.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
-        for (segment, at) in listing.holes.drain(..) {
-            folder.garble(&segment, at);
+pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, owner: &Owner) {
+    inventory.snapshots.undo(folder);
+    if !inventory.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
+        for (segment, at) in inventory.holes.drain(..) {
+            folder.corrupt(&segment, at);
         }
     }
 }

@@ -22,16 +22,16 @@ pub(super) struct Flights {
 
 impl Flights {
     pub(super) fn of(seed: Seed) -> Flights {
-        let draws = &mut seed.stream("flights", 0);
-        let payloads = if draws.chance(1, 4) { Payloads::Whole } else { Payloads::Hashed };
-        Flights { payloads, key: Key::draw(draws) }
+        let rng = &mut seed.stream("flights", 0);
+        let payloads = if rng.chance(1, 4) { Payloads::Whole } else { Payloads::Hashed };
+        Flights { payloads, key: Key::draw(rng) }
     }
 
     pub(super) fn ring(&self) -> Ring {
         Ring::new(RING_BYTES, self.payloads, self.key)
     }
 
-    pub(super) fn judge(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
+    pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
         let is_in_file = |secret: &&str| file.windows(secret.len()).any(|window| window == secret.as_bytes());
         if self.payloads == Payloads::Hashed

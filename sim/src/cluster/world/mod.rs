@@ -11,7 +11,7 @@ mod disk;
 mod flights;
 pub(crate) mod hosts;
 pub(crate) mod identities;
-mod listing;
+mod inventory;
 pub(crate) mod names;
 #[cfg(feature = "cluster")]
 mod phases;

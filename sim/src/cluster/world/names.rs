@@ -6,7 +6,7 @@ use rivven_cluster::id::PeerName;
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Address {
     pub(crate) node: u64,
-    spelling: NameVariant,
+    variant: NameVariant,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -23,7 +23,7 @@ enum NameVariant {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Names {
     /// Whether some configuration files list peers by their second names.
-    pub(crate) are_two: bool,
+    pub(crate) use_aliases: bool,
     /// Whether all nodes have moved.
     pub(crate) have_moved: bool,
     /// Whether each lookup takes some seconds, because one of two name servers is down.
@@ -35,26 +35,26 @@ pub(crate) struct Names {
 impl Names {
     /// Returns the name that a node advertises for itself.
     pub(crate) fn own(self, node: u64) -> Address {
-        Address { node, spelling: if self.have_moved { NameVariant::Moved } else { NameVariant::First } }
+        Address { node, variant: if self.have_moved { NameVariant::Moved } else { NameVariant::First } }
     }
 
     /// Returns the name of a peer in the configuration file of `node`.
     pub(crate) fn listed(self, node: u64, peer: u64) -> Address {
-        let is_second = self.are_two && (node + peer) % 2 == 1;
-        if is_second { Address { node: peer, spelling: NameVariant::Second } } else { self.own(peer) }
+        let is_alias = self.use_aliases && (node + peer) % 2 == 1;
+        if is_alias { Address { node: peer, variant: NameVariant::Second } } else { self.own(peer) }
     }
 
     /// Checks that the name resolves to a node at this time.
-    pub(crate) fn lead_to(self, address: Address) -> bool {
-        (address.spelling == NameVariant::Moved) == self.have_moved
+    pub(crate) fn resolves(self, address: Address) -> bool {
+        (address.variant == NameVariant::Moved) == self.have_moved
     }
 }
 
 impl Address {
     /// Returns the host name with its port.
     pub(crate) fn name(self) -> PeerName {
-        let Address { node, spelling } = self;
-        let name = match spelling {
+        let Address { node, variant } = self;
+        let name = match variant {
             NameVariant::First => format!("node{node}:9093"),
             NameVariant::Second => format!("node{node}.second:9093"),
             NameVariant::Moved => format!("node{node}.moved:9093"),
@@ -63,8 +63,8 @@ impl Address {
     }
 
     /// Checks whether this is the alias of a node.
-    pub(crate) fn is_second(self) -> bool {
-        self.spelling == NameVariant::Second
+    pub(crate) fn is_alias(self) -> bool {
+        self.variant == NameVariant::Second
     }
 
     /// Parses a name that [`Address::name`] has built.
@@ -75,12 +75,12 @@ impl Address {
     /// Parses any name. Returns `None` if it is not that of a simulated host.
     pub(crate) fn parse(name: &PeerName) -> Option<Address> {
         let host = name.host().strip_prefix("node")?;
-        let (node, spelling) = match host.split_once('.') {
+        let (node, variant) = match host.split_once('.') {
             Some((node, "second")) => (node, NameVariant::Second),
             Some((node, _)) => (node, NameVariant::Moved),
             None => (host, NameVariant::First),
         };
-        Some(Address { node: node.parse().ok()?, spelling })
+        Some(Address { node: node.parse().ok()?, variant })
     }
 }
 
@@ -90,13 +90,13 @@ mod tests {
 
     #[test]
     fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
-        let two = Names { are_two: true, ..Names::default() };
+        let two = Names { use_aliases: true, ..Names::default() };
         let moved = Names { have_moved: true, ..Names::default() };
         let addresses = [two.own(3), two.listed(2, 3), moved.own(3)];
         for address in addresses {
             assert_eq!(Address::of(&address.name()), address);
         }
-        assert_eq!(addresses.map(|address| two.lead_to(address)), [true, true, false]);
-        assert_eq!(addresses.map(|address| moved.lead_to(address)), [false, false, true]);
+        assert_eq!(addresses.map(|address| two.resolves(address)), [true, true, false]);
+        assert_eq!(addresses.map(|address| moved.resolves(address)), [false, false, true]);
     }
 }

@@ -18,9 +18,9 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::stage::{Phase, WorldHandle};
 
 /// Interval between the checks whether a phase can end, in milliseconds.
-pub(super) const INTERVAL: u64 = 100;
+pub(super) const CHECK_INTERVAL: u64 = 100;
 /// Time for which no call may fail before a quiet phase ends, in milliseconds.
-const SERVED: u64 = 2000;
+const SERVING_TIME: u64 = 2000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
@@ -99,9 +99,9 @@ impl Phases {
             shape.quorum_until = now;
             return;
         }
-        let is_on_trial = has_minority && shape.trial == Some(Trial::Lasting);
-        if !is_on_trial
-            && Liveness::serves_since(shape, history, since).is_some_and(|since| now >= since + SERVED)
+        let is_in_liveness_mode = has_minority && shape.trial == Some(Trial::Lasting);
+        if !is_in_liveness_mode
+            && Liveness::serves_since(shape, history, since).is_some_and(|since| now >= since + SERVING_TIME)
         {
             if has_minority {
                 shape.quorum_until = now;
@@ -112,7 +112,7 @@ impl Phases {
     }
 
     /// Describes what keeps a cluster whose work is over from having settled, with the rule that demands it.
-    fn unsettled(
+    fn settling_obstacle(
         &mut self,
         shape: &Shape,
         present: &BTreeSet<u64>,
@@ -160,7 +160,7 @@ impl Phases {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let unsettled = self.unsettled(shape, present, checkers);
+        let unsettled = self.settling_obstacle(shape, present, checkers);
         let may_produce = unsettled.is_none() && !is_idle && shape.beat_interval > 0;
         let (rule, what) = if let Some(obstacle) = unsettled {
             obstacle
@@ -193,10 +193,10 @@ impl Phases {
                 checkers.disturbed(Exemption::DefaultTimeouts, now.min(until));
             }
         }
-        let is_late = now >= shape.ends.max(checkers.recovery.deadline());
-        if is_late {
+        let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());
+        if is_overdue {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }
-        is_late
+        is_overdue
     }
 }

@@ -134,7 +134,7 @@ impl Roster {
     }
 
     /// Checks whether a host has run a later release of the application before.
-    pub(super) fn went_back(&self, host: u64, at: u64) -> bool {
+    pub(super) fn was_downgraded(&self, host: u64, at: u64) -> bool {
         !self.upgraded.contains(&host) && self.upgrades.went_back(host, at)
     }
 

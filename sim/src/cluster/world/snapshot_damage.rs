@@ -22,14 +22,14 @@ pub(super) struct SnapshotDamage {
 
 impl SnapshotDamage {
     /// Damages the current snapshot at the offset that `pick` chooses, unless it is damaged already.
-    pub(super) fn strike(&mut self, folder: &SimFolder, pick: usize) -> Option<()> {
-        if self.is_in(folder, self.current) {
+    pub(super) fn damage(&mut self, folder: &SimFolder, pick: usize) -> Option<()> {
+        if self.is_damaged(folder, self.current) {
             return None;
         }
         let name = file_of(self.current);
         let content = folder.content(&name)?;
         let at = pick.checked_rem(content.len().saturating_sub(3))?;
-        folder.garble(&name, at);
+        folder.corrupt(&name, at);
         self.damaged.insert(self.current, (at, folder.content(&name)?));
         if self.saving == Some(self.current) {
             self.damaged_after_save = self.saving;
@@ -49,23 +49,24 @@ impl SnapshotDamage {
     }
 
     /// Checks whether the file of a snapshot still has its damage.
-    pub(super) fn is_in(&self, folder: &SimFolder, snapshot: Position) -> bool {
+    pub(super) fn is_damaged(&self, folder: &SimFolder, snapshot: Position) -> bool {
         self.damaged
             .get(&snapshot)
             .is_some_and(|(_, content)| folder.content(&file_of(snapshot)).as_ref() == Some(content))
     }
 
     /// Records that the node has reported a repair. From now on, no start may find the damage that preceded its save.
-    pub(super) fn repaired(&mut self, index: LogIndex) {
+    pub(super) fn on_repaired(&mut self, index: LogIndex) {
         let damaged_again = self.damaged_after_save.take();
         self.damaged.retain(|snapshot, _| snapshot.index != index || damaged_again == Some(*snapshot));
     }
 
     /// Undoes the damage that the node has not replaced yet.
     pub(super) fn undo(&mut self, folder: &SimFolder) {
-        for (snapshot, (at, _)) in self.damaged.iter().filter(|(snapshot, _)| self.is_in(folder, **snapshot))
+        for (snapshot, (at, _)) in
+            self.damaged.iter().filter(|(snapshot, _)| self.is_damaged(folder, **snapshot))
         {
-            folder.garble(&file_of(*snapshot), *at);
+            folder.corrupt(&file_of(*snapshot), *at);
         }
         self.damaged.clear();
         self.saving = None;

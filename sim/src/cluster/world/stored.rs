@@ -14,8 +14,8 @@ use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::rng::Stream;
 
-use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
-use super::listing::{Listing, has_forgotten};
+use super::decay::{Decay, SEGMENT_BYTES, undo_fatal_damage};
+use super::inventory::{Inventory, starts_after_quarantine};
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
@@ -25,7 +25,8 @@ use crate::cluster::storage::resumed::with_batches;
 /// The simulated medium that holds a store: a block device or a folder.
 pub(super) trait Medium: Send {
     /// Opens the store for a process and reads the durable state. A folder quarantines a damaged store.
-    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError>;
+    fn open(&self, owner: &Owner, inventory: &Inventory)
+    -> Result<(Box<dyn Storage>, Durable), StorageError>;
     /// Returns the medium if it is a folder.
     fn folder(&self) -> Option<&SimFolder> {
         None
@@ -34,7 +35,7 @@ pub(super) trait Medium: Send {
     fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError>;
     /// Restores a backup to the empty medium, as the command of an operator does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
-    fn set_aside(&self) -> Result<(), StorageError>;
+    fn quarantine(&self) -> Result<(), StorageError>;
     fn settle(&self);
     fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
     fn image(&self) -> Image;
@@ -51,9 +52,9 @@ pub(super) enum InterruptedWrite {
     Idle,
     /// The write is durable, but the node was not notified.
     Kept,
-    /// The write is lost, whole or in part. `shows` is set if the loss is typical for this way to end the process
+    /// The write is lost, whole or in part. `is_typical` is set if the loss is typical for this way to end the process
     /// (see [`Loss::shows`](crate::cluster::storage::block_device::Loss::shows)).
-    Lost { shows: bool },
+    Lost { is_typical: bool },
 }
 
 pub(super) struct StoredDisk {
@@ -61,8 +62,8 @@ pub(super) struct StoredDisk {
     store: Option<Box<dyn Storage>>,
     is_writing: bool,
     /// Whether a damaged store was quarantined. A folder records this itself.
-    is_set_aside: bool,
-    pub(super) listing: Listing,
+    is_quarantined: bool,
+    pub(super) inventory: Inventory,
 }
 
 impl StoredDisk {
@@ -71,8 +72,8 @@ impl StoredDisk {
             medium: Box::new(medium),
             store: None,
             is_writing: false,
-            is_set_aside: false,
-            listing: Listing::default(),
+            is_quarantined: false,
+            inventory: Inventory::default(),
         }
     }
 
@@ -97,37 +98,37 @@ impl StoredDisk {
 
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         if let Some(folder) = self.medium.folder() {
-            close_fatal_holes(folder, &mut self.listing, owner);
+            undo_fatal_damage(folder, &mut self.inventory, owner);
         }
-        let is_troubled = self.medium.disk_faults().causes_errors();
-        let opened = match self.medium.open(owner, &self.listing) {
-            Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !is_troubled => {
-                self.set_aside()?;
-                self.medium.open(owner, &self.listing)
+        let has_disk_fault = self.medium.disk_faults().causes_errors();
+        let opened = match self.medium.open(owner, &self.inventory) {
+            Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !has_disk_fault => {
+                self.quarantine()?;
+                self.medium.open(owner, &self.inventory)
             }
             opened => opened,
         };
         let (store, mut durable) = opened?;
         self.medium.settle();
-        if self.is_set_aside && durable.standing == FormationState::Fresh {
+        if self.is_quarantined && durable.standing == FormationState::Fresh {
             durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
         }
-        self.listing.opened(&durable);
+        self.inventory.on_opened(&durable);
         self.store = Some(store);
         Ok(durable)
     }
 
-    pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
+    pub(super) fn quarantine(&mut self) -> Result<(), StorageError> {
         self.store = None;
-        self.is_set_aside = true;
-        self.medium.set_aside()?;
+        self.is_quarantined = true;
+        self.medium.quarantine()?;
         self.medium.settle();
         Ok(())
     }
 
     /// Writes a batch, which a crash can tear until the disk [settles](StoredDisk::settle).
     pub(super) fn begin(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.listing.begin(batch);
+        self.inventory.begin(batch);
         self.is_writing = true;
         self.store().write(batch)
     }
@@ -145,7 +146,7 @@ impl StoredDisk {
         result: &UpkeepResult,
         has_failed: bool,
     ) {
-        if !self.listing.has_decayed() {
+        if !self.inventory.has_decayed() {
             return;
         }
         let Some(folder) = self.medium.folder() else { return };
@@ -154,26 +155,26 @@ impl StoredDisk {
             && matches!(result, UpkeepResult::Repaired(_))
         {
             for batch in batches.iter() {
-                self.listing.repaired((*partition, batch.first));
+                self.inventory.on_repaired((*partition, batch.first));
             }
         }
         if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && !has_failed {
             let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
             if let Ok(found) = verified.and_then(|mut store| store.recover()) {
-                self.listing.verified(&found);
+                self.inventory.on_verified(&found);
             }
         }
     }
 
-    /// Does the same as [`Decay::aim`]. A process must run.
-    pub(super) fn aim(
+    /// Calls [`Decay::plan`] for the batch at an offset. A process must run.
+    pub(super) fn plan_decay(
         &mut self,
         owner: &Owner,
         (partition, from): (PartitionId, Offset),
         is_hole: bool,
     ) -> Option<Decay> {
         let batches = self.store().read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
-        Decay::aim(self.medium.folder()?, &self.listing, owner, partition, batches.first()?, is_hole)
+        Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, is_hole)
     }
 
     pub(super) fn decay(&mut self, decay: Decay) {
@@ -182,10 +183,12 @@ impl StoredDisk {
                 .store()
                 .read(&Read { partition, from, until: from.next(), bytes: 0 })
                 .unwrap_or_default();
-            self.listing.originals.extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
+            self.inventory
+                .originals
+                .extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
         }
         if let Some(folder) = self.medium.folder() {
-            decay.strike(folder, &mut self.listing);
+            decay.apply(folder, &mut self.inventory);
         }
     }
 
@@ -195,7 +198,7 @@ impl StoredDisk {
         let lost = self.medium.cut(cut, random);
         self.store = None;
         if lost.is_any() {
-            InterruptedWrite::Lost { shows: lost.shows(cut) }
+            InterruptedWrite::Lost { is_typical: lost.shows(cut) }
         } else if was_busy {
             InterruptedWrite::Kept
         } else {
@@ -204,8 +207,8 @@ impl StoredDisk {
     }
 
     pub(super) fn replace(&mut self, image: Image) {
-        self.is_set_aside &= !image.is_empty();
-        self.listing = Listing::new(!image.is_empty());
+        self.is_quarantined &= !image.is_empty();
+        self.inventory = Inventory::new(!image.is_empty());
         self.medium.replace(image);
     }
 }
@@ -224,7 +227,7 @@ fn open_segments(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimF
 
 #[cfg(feature = "cluster")]
 impl Medium for Device {
-    fn open(&self, owner: &Owner, _: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError> {
+    fn open(&self, owner: &Owner, _: &Inventory) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         let mut store = self.open_offline(owner)?;
         let durable = store.recover()?;
         Ok((store, durable))
@@ -238,7 +241,7 @@ impl Medium for Device {
         backup.restore(&mut open_redb(self, owner)?)
     }
 
-    fn set_aside(&self) -> Result<(), StorageError> {
+    fn quarantine(&self) -> Result<(), StorageError> {
         Device::replace(self, Content::default());
         Ok(())
     }
@@ -280,14 +283,18 @@ impl Medium for SimFolder {
         Some(self)
     }
 
-    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Box<dyn Storage>, Durable), StorageError> {
+    fn open(
+        &self,
+        owner: &Owner,
+        inventory: &Inventory,
+    ) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         self.forget_lack_of_room();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let before = self.disk_faults().misdirects_by.is_some().then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
-        if listing.has_decayed() && !has_forgotten(&resumed) {
-            return Ok((Box::new(store), listing.complete(resumed)));
+        if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
+            return Ok((Box::new(store), inventory.complete(resumed)));
         }
         // A start writes the last record again. If that is misdirected, the disk no longer has what the start has read.
         let read = match before {
@@ -314,7 +321,7 @@ impl Medium for SimFolder {
         backup.restore_to(&self.attach(), |folder| open_segments(folder, owner))
     }
 
-    fn set_aside(&self) -> Result<(), StorageError> {
+    fn quarantine(&self) -> Result<(), StorageError> {
         quarantine_store(&self.attach())
     }
 

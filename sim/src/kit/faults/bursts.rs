@@ -33,14 +33,14 @@ pub fn bursts(mut stream: Stream, kinds: &[FaultKind], nodes: u64, until: u64) -
     if possible.is_empty() {
         return Vec::new();
     }
-    let kinds = swarm(&mut stream, &possible);
+    let kinds = random_kinds(&mut stream, &possible);
     let mut plan = Plan::new(WorldKind::Pure, nodes, nodes, until);
     plan.add_bursts(&mut stream, &kinds, 900);
     plan.windows
 }
 
 /// Draws a random subset of the possible kinds.
-fn swarm(stream: &mut Stream, possible: &[FaultKind]) -> Vec<FaultKind> {
+fn random_kinds(stream: &mut Stream, possible: &[FaultKind]) -> Vec<FaultKind> {
     let share = stream.between(150, 800);
     let chosen = possible.iter().copied().filter(|kind| {
         let is_on = stream.chance(share, 1000);
@@ -55,20 +55,20 @@ fn swarm(stream: &mut Stream, possible: &[FaultKind]) -> Vec<FaultKind> {
 pub(crate) struct Plan {
     world: WorldKind,
     nodes: u64,
-    founders: u64,
+    initial_voters: u64,
     faults_until: u64,
     pub(crate) windows: Vec<Window>,
 }
 
 impl Plan {
-    pub(crate) fn new(world: WorldKind, nodes: u64, founders: u64, faults_until: u64) -> Plan {
-        Plan { world, nodes, founders, faults_until, windows: Vec::new() }
+    pub(crate) fn new(world: WorldKind, nodes: u64, initial_voters: u64, faults_until: u64) -> Plan {
+        Plan { world, nodes, initial_voters, faults_until, windows: Vec::new() }
     }
 
     /// Draws bursts of the kinds that `fits` accepts.
     #[cfg(feature = "quic")]
     pub(crate) fn complete(mut self, mut stream: Stream, fits: impl Fn(FaultKind) -> bool) -> Vec<Window> {
-        let kinds = swarm(&mut stream, &self.kinds(fits));
+        let kinds = random_kinds(&mut stream, &self.kinds(fits));
         self.add_bursts(&mut stream, &kinds, 780);
         self.windows
     }
@@ -121,7 +121,7 @@ impl Plan {
     fn hinder_removal(&mut self, stream: &mut Stream, node: u64, now: u64, ends: u64) {
         let nodes = self.nodes;
         let begins = now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now);
-        if nodes > self.founders && stream.chance(1, 2) {
+        if nodes > self.initial_voters && stream.chance(1, 2) {
             return self.add(Window {
                 id: 0,
                 begins,
@@ -140,10 +140,10 @@ impl Plan {
         }
         let windows = self.windows.iter().chain([&window]);
         let taken = voters_taken(windows.clone());
-        if window.fault.kind().takes_a_voter() && taken + 1 >= to_usize(self.founders) {
+        if window.fault.kind().takes_a_voter() && taken + 1 >= to_usize(self.initial_voters) {
             return;
         }
-        if damaged_nodes(windows).len() > minority(self.founders, taken) {
+        if damaged_nodes(windows).len() > minority(self.initial_voters, taken) {
             return;
         }
         window.id = to_u64(self.windows.len()) + 1;
@@ -219,8 +219,8 @@ impl Plan {
 }
 
 /// Returns the size of the largest minority of the initial voters that remain when `taken` of them are removed or demoted.
-pub(crate) fn minority(founders: u64, taken: usize) -> usize {
-    to_usize(founders).saturating_sub(taken + 1) / 2
+pub(crate) fn minority(initial_voters: u64, taken: usize) -> usize {
+    to_usize(initial_voters).saturating_sub(taken + 1) / 2
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
@@ -264,8 +264,8 @@ fn stops_process(kind: FaultKind) -> bool {
 fn subset(stream: &mut Stream, nodes: u64, size: u64) -> Vec<u64> {
     let mut rest: Vec<u64> = (1..=nodes).collect();
     for left in (size..nodes).rev() {
-        let place = stream.below(left + 1);
-        rest.remove(to_usize(place));
+        let index = stream.below(left + 1);
+        rest.remove(to_usize(index));
     }
     rest
 }

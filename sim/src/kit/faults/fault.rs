@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::strike::{Transition, Victim};
+use super::targeted::{Transition, Victim};
 
 /// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
 pub const NODES_MAX_LARGE: u64 = 60;

@@ -10,11 +10,11 @@ mod effects;
 mod fault;
 mod kind;
 mod network;
-mod strike;
+mod targeted;
 
 pub use self::bursts::bursts;
 pub use self::effects::Effects;
 pub use self::fault::{Ailment, Cut, Fault, NODES_MAX_LARGE, Substitute, Window};
 pub use self::kind::{FaultKind, WorldKind};
 pub use self::network::{Damage, Fate, Host, NetworkFaults};
-pub use self::strike::{Transition, Victim};
+pub use self::targeted::{Transition, Victim};

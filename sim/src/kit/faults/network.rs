@@ -63,8 +63,8 @@ impl Damage {
         }
         match self {
             Damage::Corrupted(salt) => {
-                let place = to_usize((salt >> 3) % length);
-                bytes[place] ^= 1 << (salt & 7);
+                let index = to_usize((salt >> 3) % length);
+                bytes[index] ^= 1 << (salt & 7);
             }
             Damage::Truncated(salt) => bytes.truncate(to_usize(salt % length)),
         }
@@ -147,7 +147,7 @@ impl NetworkFaults {
         let mut again = None;
         let mut damage = None;
         let mut misdelivered_to = None;
-        let mut late = 0;
+        let mut extra_delay = 0;
         let mut dropped = None;
         let between_nodes = from.is_node() && to.is_node();
         for window in &self.active {
@@ -165,17 +165,17 @@ impl NetworkFaults {
                 }
                 Fault::Reordering { permille, most } if stream.chance(*permille, 1000) => {
                     overtakes = true;
-                    late += stream.between(1, most * 1000 + 2);
+                    extra_delay += stream.between(1, most * 1000 + 2);
                     true
                 }
                 Fault::Delay { most } => {
-                    late += stream.below(most * 1000 + 1);
+                    extra_delay += stream.below(most * 1000 + 1);
                     true
                 }
                 Fault::Clog { from: sender, to: receiver }
                     if from == Host(*sender) && to == Host(*receiver) =>
                 {
-                    late += (window.ends * 1000).saturating_sub(now / 1000);
+                    extra_delay += (window.ends * 1000).saturating_sub(now / 1000);
                     true
                 }
                 Fault::Corruption { permille } if stream.chance(*permille, 1000) => {
@@ -204,7 +204,7 @@ impl NetworkFaults {
         if let Some(kind) = dropped {
             return Fate::Dropped(kind);
         }
-        Fate::Delivered { delay: delay + late, overtakes, again, damage, misdelivered_to }
+        Fate::Delivered { delay: delay + extra_delay, overtakes, again, damage, misdelivered_to }
     }
 }
 
@@ -302,9 +302,9 @@ mod tests {
         let all = fates(&both);
         let without_copies = fates(&[loss]);
         let without_loss = fates(&[copies]);
-        for place in 0..200 {
-            assert_eq!(is_lost(&all[place]), is_lost(&without_copies[place]));
-            assert!(is_lost(&all[place]) || all[place] == without_loss[place], "copies as without the loss");
+        for index in 0..200 {
+            assert_eq!(is_lost(&all[index]), is_lost(&without_copies[index]));
+            assert!(is_lost(&all[index]) || all[index] == without_loss[index], "copies as without the loss");
         }
     }
 

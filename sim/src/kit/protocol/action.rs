@@ -94,7 +94,7 @@ impl Default for Setting {
 
 impl Setting {
     /// Asserts that no range is empty, and that the phases are in order.
-    pub(super) fn assert_sound(&self) {
+    pub(super) fn assert_valid(&self) {
         assert!(!self.nodes.is_empty(), "`nodes` is empty");
         assert!(*self.nodes.start() > 0, "`nodes` begins at 0");
         assert!(*self.nodes.end() <= NODES_MAX, "`nodes` ends above {}", NODES_MAX);

@@ -54,21 +54,21 @@ impl<R> Disk<R> {
     ///
     /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
     /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
-    pub(super) fn cut(&mut self, cut: Cut, choices: &mut Stream) {
+    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) {
         let durable = self.durable;
         let at_risk = self.at_risk();
         match cut {
             Cut::Killed => {}
             Cut::Lost => self.lose(at_risk),
             Cut::Torn => {
-                let kept = choices.below(to_u64(at_risk).saturating_add(1));
+                let kept = rng.below(to_u64(at_risk).saturating_add(1));
                 self.lose(at_risk - to_usize(kept));
             }
             Cut::Reordered => {
-                let mut place = 0;
+                let mut index = 0;
                 self.records.retain(|_| {
-                    place += 1;
-                    place <= durable || choices.chance(1, 2)
+                    index += 1;
+                    index <= durable || rng.chance(1, 2)
                 });
                 self.durable = self.records.len();
             }
@@ -96,10 +96,10 @@ mod tests {
     #[test]
     fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
         let mut disk = disk();
-        let mut choices = Seed::new(1).stream("cut", 0);
-        disk.cut(Cut::Killed, &mut choices);
+        let mut rng = Seed::new(1).stream("cut", 0);
+        disk.cut(Cut::Killed, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
-        disk.cut(Cut::Lost, &mut choices);
+        disk.cut(Cut::Lost, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4]);
     }
 
@@ -108,13 +108,13 @@ mod tests {
         let mut has_gap = false;
         let mut has_tail = false;
         for seed in 0..100 {
-            let mut choices = Seed::new(seed).stream("cut", 0);
+            let mut rng = Seed::new(seed).stream("cut", 0);
             let mut torn = disk();
             let mut reordered = disk();
-            torn.cut(Cut::Torn, &mut choices);
-            reordered.cut(Cut::Reordered, &mut choices);
+            torn.cut(Cut::Torn, &mut rng);
+            reordered.cut(Cut::Reordered, &mut rng);
             assert!((4..=9).contains(&torn.records().len()));
-            assert!((1..).zip(torn.records()).all(|(place, record)| place == *record), "no gaps");
+            assert!((1..).zip(torn.records()).all(|(index, record)| index == *record), "no gaps");
             assert!(reordered.records().starts_with(&[1, 2, 3, 4]));
             has_tail |= torn.records().len() > 4;
             has_gap |= reordered.records().ends_with(&[9]) && reordered.records().len() < 9;

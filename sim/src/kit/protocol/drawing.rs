@@ -107,7 +107,7 @@ pub(super) fn reply(trace: &Trace, now: u64, message: Message, to: RequestId, re
 }
 
 /// Draws the arrival of a reply at the client.
-pub(super) fn answer(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
+pub(super) fn reply_arrival(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
     trace.draw(|picture| {
         let text = format!("request {} is answered: {}", to.0, brief(reply));
         picture.arrives(now, message.to(Host::CLIENTS), text);

@@ -77,10 +77,10 @@ pub(super) enum Event<P: Protocol> {
     Request { number: u64 },
     /// A client gets an answer.
     Reply { message: Message, to: RequestId, reply: P::Reply },
-    /// A fault begins or ends. `place` is its index in the plan, here and below.
-    Fault { place: usize, begins: bool },
+    /// A fault begins or ends. `fault_index` is its index in the plan, here and below.
+    Fault { fault_index: usize, begins: bool },
     /// A node loses power, if this fault is still waiting for a write.
-    PowerLoss { node: u64, place: usize },
+    PowerLoss { node: u64, fault_index: usize },
 }
 
 /// State of a run.
@@ -122,9 +122,9 @@ impl<P: Protocol> Run<'_, P> {
         for node in 1..=self.scenario.nodes {
             self.queue.push(0, Event::Start { node });
         }
-        for (place, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::Fault { place, begins: true });
-            self.queue.push(window.ends * MILLISECOND, Event::Fault { place, begins: false });
+        for (fault_index, window) in self.scenario.faults.iter().enumerate() {
+            self.queue.push(window.begins * MILLISECOND, Event::Fault { fault_index, begins: true });
+            self.queue.push(window.ends * MILLISECOND, Event::Fault { fault_index, begins: false });
         }
         self.queue.push(0, Event::Request { number: 1 });
         let ends = self.setting.ends * MILLISECOND;
@@ -135,7 +135,7 @@ impl<P: Protocol> Run<'_, P> {
         }
         self.play_until(ends + 1)?;
         self.world.now = ends;
-        self.judge_end()
+        self.check_end_of_run()
     }
 
     /// Replaces the seed of all later random draws: those of the network, the disks and the clients, and the seeds of
@@ -157,28 +157,28 @@ impl<P: Protocol> Run<'_, P> {
                 "time does not advance; `handle_timeout` must move or clear the deadline"
             );
             self.world.now = at;
-            self.happen(event)?;
+            self.handle_event(event)?;
         }
         Ok(())
     }
 
-    fn happen(&mut self, event: Event<P>) -> Verdict {
+    fn handle_event(&mut self, event: Event<P>) -> Verdict {
         match event {
             Event::Start { node } => self.start(node),
-            Event::Node { node, event } => self.reach(node, event),
+            Event::Node { node, event } => self.dispatch(node, event),
             Event::Request { number } => {
                 self.request(number);
                 Ok(())
             }
             Event::Reply { message, to, reply } => {
-                drawing::answer(&self.trace, self.world.now, message, to, &reply);
+                drawing::reply_arrival(&self.trace, self.world.now, message, to, &reply);
                 self.reply(to, reply);
                 Ok(())
             }
-            Event::Fault { place, begins } => self.switch(place, begins),
-            Event::PowerLoss { node, place } => {
-                if self.world.node(node).pending_crash == Some(place) {
-                    self.stop(node, place);
+            Event::Fault { fault_index, begins } => self.toggle_fault(fault_index, begins),
+            Event::PowerLoss { node, fault_index } => {
+                if self.world.node(node).pending_crash == Some(fault_index) {
+                    self.stop(node, fault_index);
                 }
                 Ok(())
             }
@@ -188,14 +188,14 @@ impl<P: Protocol> Run<'_, P> {
     /// Sends a request of a client, and schedules the next one.
     fn request(&mut self, number: u64) {
         let now = self.world.now;
-        let mut choices = self.seed.stream("request", number);
+        let mut rng = self.seed.stream("request", number);
         let interval = &self.setting.request_interval;
-        let next = now + choices.between(interval.start, interval.end) * MILLISECOND;
+        let next = now + rng.between(interval.start, interval.end) * MILLISECOND;
         if next < self.setting.requests_until * MILLISECOND {
             self.queue.push(next, Event::Request { number: number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
-        let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut choices) else { return };
+        let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
         self.report.requests += 1;
         self.trace.record_text(now, format_args!("request {} to node {to}: {input:?}", id.0));
         self.world.requests.push(Request { input: input.clone(), called: self.world.now(), reply: None });
@@ -218,9 +218,9 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     /// Checks the rules for the end of a run: those of the protocol, linearizability, and liveness.
-    fn judge_end(&mut self) -> Verdict {
+    fn check_end_of_run(&mut self) -> Verdict {
         self.protocol.check_end(&self.world)?;
-        match registers::judge(registers::calls(&self.protocol, &self.world)) {
+        match registers::check(registers::calls(&self.protocol, &self.world)) {
             Ok(verdict) => verdict?,
             Err(Undecided { .. }) => self.report.undecided = true,
         }

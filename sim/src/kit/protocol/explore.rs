@@ -16,7 +16,7 @@ use rivven_cluster::time::Instant;
 
 use super::action::NODES_MAX;
 use super::limits::Limits;
-use super::process::{OUTPUTS_MAX, has_too_many_outputs};
+use super::process::{OUTPUTS_MAX, panic_on_endless_outputs};
 use super::world::{Node, Running};
 use super::{
     Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
@@ -80,9 +80,9 @@ pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_m
             return explored;
         }
     }
-    let small = Small::new(protocol, nodes, limits);
-    let Explored { states, steps, is_all, violation } = explore::explore(&small, states_max);
-    let violation = violation.map(|(path, text)| (small.tell(&path), text));
+    let state = State::new(protocol, nodes, limits);
+    let Explored { states, steps, is_all, violation } = explore::explore(&state, states_max);
+    let violation = violation.map(|(path, text)| (state.describe_path(&path), text));
     Explored { states, steps, is_all, violation }
 }
 
@@ -134,18 +134,18 @@ struct PendingSync<I> {
 }
 
 /// A state of the small world: the nodes, the messages and syncs in progress, and the remaining limits.
-struct Small<P: Protocol> {
+struct State<P: Protocol> {
     protocol: P,
     world: World<P>,
     /// Messages in the network, sorted by path.
-    wire: Vec<Rc<Packet<Input<P>>>>,
+    in_flight: Vec<Rc<Packet<Input<P>>>>,
     /// Syncs in progress, by node, and then in the order in which they began.
     syncs: Vec<PendingSync<Input<P>>>,
-    left: Limits,
+    remaining: Limits,
 }
 
-impl<P: Explorable> Clone for Small<P> {
-    fn clone(&self) -> Small<P> {
+impl<P: Explorable> Clone for State<P> {
+    fn clone(&self) -> State<P> {
         // The other fields of a node belong to the plan of faults. There is none here, so they keep their first values.
         let copy = |node: &Node<P>| Node {
             running: node.running.clone(),
@@ -155,20 +155,20 @@ impl<P: Explorable> Clone for Small<P> {
             ..Node::new()
         };
         let World { now, nodes, requests } = &self.world;
-        Small {
+        State {
             protocol: self.protocol.clone(),
             world: World { now: *now, nodes: nodes.iter().map(copy).collect(), requests: requests.clone() },
-            wire: self.wire.clone(),
+            in_flight: self.in_flight.clone(),
             syncs: self.syncs.clone(),
-            left: self.left,
+            remaining: self.remaining,
         }
     }
 }
 
-impl<P: Explorable> Small<P> {
-    fn new(protocol: &P, nodes: u64, limits: Limits) -> Small<P> {
+impl<P: Explorable> State<P> {
+    fn new(protocol: &P, nodes: u64, limits: Limits) -> State<P> {
         let allow = |kind: FaultKind, limit: u8| if protocol.survives(kind) { limit } else { 0 };
-        let left = Limits {
+        let remaining = Limits {
             losses: allow(FaultKind::Loss, limits.losses),
             copies: allow(FaultKind::Duplication, limits.copies),
             kills: allow(FaultKind::Restart, limits.kills),
@@ -176,7 +176,7 @@ impl<P: Explorable> Small<P> {
             ..limits
         };
         let world = World::new((0..nodes).map(|_| Node::new()).collect());
-        Small { protocol: protocol.clone(), world, wire: Vec::new(), syncs: Vec::new(), left }
+        State { protocol: protocol.clone(), world, in_flight: Vec::new(), syncs: Vec::new(), remaining }
     }
 
     fn nodes(&self) -> u64 {
@@ -185,13 +185,13 @@ impl<P: Explorable> Small<P> {
 
     /// Returns the requests that a client may send next, without duplicates.
     fn requests(&self) -> Vec<Rc<Packet<Input<P>>>> {
-        if self.left.requests == 0 {
+        if self.remaining.requests == 0 {
             return Vec::new();
         }
         let number = to_u64(self.world.requests.len()) + 1;
         let draw = |draw: u64| {
-            let mut choices = Seed::new(number).stream("request", draw);
-            let (to, input) = self.protocol.request(RequestId(number), self.nodes(), &mut choices)?;
+            let mut rng = Seed::new(number).stream("request", draw);
+            let (to, input) = self.protocol.request(RequestId(number), self.nodes(), &mut rng)?;
             Some(Packet::new(0, to, input))
         };
         let mut requests: Vec<_> = (0..DRAWS).filter_map(draw).collect();
@@ -209,7 +209,7 @@ impl<P: Explorable> Small<P> {
     /// path may.
     fn next_messages(&self) -> Vec<u64> {
         let overtakes = self.protocol.survives(FaultKind::Reordering);
-        let mut next: Vec<&Rc<Packet<Input<P>>>> = self.wire.iter().collect();
+        let mut next: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
         next.dedup_by_key(|packet| (packet.from, packet.to, if overtakes { packet.hash } else { 0 }));
         next.into_iter().map(|packet| packet.hash).collect()
     }
@@ -242,37 +242,37 @@ impl<P: Explorable> Small<P> {
             Event::Request(hash) => {
                 let request = self.request(hash);
                 let called = self.client_time();
-                self.left.requests -= 1;
+                self.remaining.requests -= 1;
                 self.world.requests.push(Request { input: request.input.clone(), called, reply: None });
                 self.world.assert_has(request.to);
                 self.handle(request.to, request.input.clone())?;
             }
             Event::Arrive(hash) | Event::Repeat(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
             Event::Sync(node) => {
-                let place = self.syncs.iter().position(|sync| sync.node == node);
-                let PendingSync { records, input, .. } = self.syncs.remove(place.expect("it has begun"));
+                let index = self.syncs.iter().position(|sync| sync.node == node);
+                let PendingSync { records, input, .. } = self.syncs.remove(index.expect("it has begun"));
                 self.world.node(node).disk.synced(records);
                 self.handle(node, input)?;
             }
             Event::Timer(node) => self.fire(node)?,
             Event::Kill(node) => {
-                self.left.kills -= 1;
+                self.remaining.kills -= 1;
                 self.start(node)?;
             }
             Event::PowerLoss(node, lost) => {
-                self.left.power_losses -= 1;
+                self.remaining.power_losses -= 1;
                 self.world.node(node).disk.lose(lost);
                 self.start(node)?;
             }
         }
-        self.judge()
+        self.check_history()
     }
 
     /// Checks the history of the registers, and the rules for the end of a run if this state can be the end.
-    fn judge(&self) -> Verdict {
+    fn check_history(&self) -> Verdict {
         // The check does not give up on so few calls.
-        registers::judge(registers::calls(&self.protocol, &self.world)).unwrap_or(Ok(()))?;
-        let is_quiet = self.wire.is_empty() && self.syncs.is_empty() && self.next_timers().is_none();
+        registers::check(registers::calls(&self.protocol, &self.world)).unwrap_or(Ok(()))?;
+        let is_quiet = self.in_flight.is_empty() && self.syncs.is_empty() && self.next_timers().is_none();
         if is_quiet && self.requests().is_empty() {
             // The check may change the protocol. It gets a clone, so that this does not affect runs that continue from
             // here.
@@ -283,15 +283,15 @@ impl<P: Explorable> Small<P> {
 
     /// Delivers a message, delivers it and keeps a copy, or loses it.
     fn deliver(&mut self, event: Event, hash: u64) -> Verdict {
-        let place = self.wire.iter().position(|packet| packet.hash == hash).expect("it is on its way");
+        let index = self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way");
         if matches!(event, Event::Repeat(_)) {
-            self.left.copies -= 1;
-            let packet = Rc::clone(&self.wire[place]);
+            self.remaining.copies -= 1;
+            let packet = Rc::clone(&self.in_flight[index]);
             return self.handle(packet.to, packet.input.clone());
         }
-        let packet = self.wire.remove(place);
+        let packet = self.in_flight.remove(index);
         if matches!(event, Event::Lose(_)) {
-            self.left.losses -= 1;
+            self.remaining.losses -= 1;
             return Ok(());
         }
         self.handle(packet.to, packet.input.clone())
@@ -313,7 +313,7 @@ impl<P: Explorable> Small<P> {
     }
 
     fn fire(&mut self, number: u64) -> Verdict {
-        self.left.timers -= 1;
+        self.remaining.timers -= 1;
         self.world.now = self.next_timers().map_or(self.world.now, |(at, _)| at);
         let (running, now) = self.running(number);
         match running.take_due(now) {
@@ -335,34 +335,34 @@ impl<P: Explorable> Small<P> {
     ///
     /// Messages from the node to itself are handled here, too, because they arrive at once.
     fn drain(&mut self, number: u64) -> Verdict {
-        let mut own = VecDeque::new();
+        let mut self_messages = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
             let (running, _) = self.running(number);
             if let Some(output) = running.machine.poll() {
                 for action in self.protocol.actions(number, output) {
-                    self.perform(number, action, &mut own);
+                    self.perform(number, action, &mut self_messages);
                 }
                 continue;
             }
             self.protocol.check(&self.world)?;
-            let Some(input) = own.pop_front() else { return Ok(()) };
+            let Some(input) = self_messages.pop_front() else { return Ok(()) };
             let (running, now) = self.running(number);
             running.machine.handle(now, input);
         }
-        has_too_many_outputs(number)
+        panic_on_endless_outputs(number)
     }
 
-    fn perform(&mut self, number: u64, action: ActionOf<P>, own: &mut VecDeque<Input<P>>) {
+    fn perform(&mut self, number: u64, action: ActionOf<P>, self_messages: &mut VecDeque<Input<P>>) {
         match action {
-            Action::Send { to, input } if to == number => own.push_back(input),
+            Action::Send { to, input } if to == number => self_messages.push_back(input),
             Action::Send { to, input } => {
                 self.world.assert_has(to);
-                self.wire.push(Packet::new(number, to, input));
+                self.in_flight.push(Packet::new(number, to, input));
                 // If messages may overtake each other, their order does not matter. Sorting them makes equal states
                 // look equal.
                 let overtakes = self.protocol.survives(FaultKind::Reordering);
                 let key = |packet: &Rc<Packet<_>>| if overtakes { packet.hash } else { 0 };
-                self.wire.sort_by_key(|packet| (packet.from, packet.to, key(packet)));
+                self.in_flight.sort_by_key(|packet| (packet.from, packet.to, key(packet)));
             }
             Action::Write(record) => self.world.node(number).disk.write(record),
             Action::Sync(input) => {
@@ -385,20 +385,20 @@ impl<P: Explorable> Small<P> {
     }
 
     /// Returns a description of each event in a sequence.
-    fn tell(&self, path: &[Event]) -> Vec<String> {
-        let mut small = self.clone();
-        let tell = |event: &Event| {
-            let text = small.describe(*event);
+    fn describe_path(&self, path: &[Event]) -> Vec<String> {
+        let mut state = self.clone();
+        let describe_event = |event: &Event| {
+            let text = state.describe(*event);
             // The last event breaks a rule.
-            let _ = caught(|| small.carry_out(*event));
+            let _ = caught(|| state.carry_out(*event));
             text
         };
-        path.iter().map(tell).collect()
+        path.iter().map(describe_event).collect()
     }
 
     fn describe(&self, event: Event) -> String {
         let message = |hash: u64, fate: &str| {
-            let packet = self.wire.iter().find(|packet| packet.hash == hash).expect("it is on its way");
+            let packet = self.in_flight.iter().find(|packet| packet.hash == hash).expect("it is on its way");
             format!("a message from node {} to node {} {fate}: {:?}", packet.from, packet.to, packet.input)
         };
         match event {
@@ -425,21 +425,21 @@ impl<P: Explorable> Small<P> {
     }
 }
 
-impl<P: Explorable> SmallWorld for Small<P> {
+impl<P: Explorable> SmallWorld for State<P> {
     type Event = Event;
 
     fn events(&self) -> Vec<Event> {
         if self.world.processes().next().is_none() {
             return vec![Event::Start];
         }
-        let left = self.left;
+        let remaining = self.remaining;
         let mut events = Vec::new();
         let tears = self.protocol.survives(FaultKind::TornWrites);
         for (number, node) in (1..).zip(&self.world.nodes) {
-            if left.kills > 0 {
+            if remaining.kills > 0 {
                 events.push(Event::Kill(number));
             }
-            if left.power_losses > 0 {
+            if remaining.power_losses > 0 {
                 let at_risk = node.disk.at_risk();
                 let lost_min = if tears { 0 } else { at_risk };
                 events.extend((lost_min..=at_risk).map(|lost| Event::PowerLoss(number, lost)));
@@ -449,15 +449,15 @@ impl<P: Explorable> SmallWorld for Small<P> {
             }
         }
         if let Some((_, nodes)) = self.next_timers()
-            && left.timers > 0
+            && remaining.timers > 0
         {
             events.extend(nodes.into_iter().map(Event::Timer));
         }
         for hash in self.next_messages() {
-            if left.losses > 0 {
+            if remaining.losses > 0 {
                 events.push(Event::Lose(hash));
             }
-            if left.copies > 0 {
+            if remaining.copies > 0 {
                 events.push(Event::Repeat(hash));
             }
             events.push(Event::Arrive(hash));
@@ -477,7 +477,7 @@ impl<P: Explorable> SmallWorld for Small<P> {
 
     fn fingerprint(&self) -> u64 {
         let mut state = Fingerprint::default();
-        (&self.protocol, self.left, self.world.now, &self.syncs).hash(&mut state);
+        (&self.protocol, self.remaining, self.world.now, &self.syncs).hash(&mut state);
         for node in &self.world.nodes {
             (node.started, &node.disk).hash(&mut state);
             let Some(running) = &node.running else { continue };
@@ -486,8 +486,8 @@ impl<P: Explorable> SmallWorld for Small<P> {
                 (due, input).hash(&mut state);
             }
         }
-        self.wire.len().hash(&mut state);
-        for packet in &self.wire {
+        self.in_flight.len().hash(&mut state);
+        for packet in &self.in_flight {
             packet.hash.hash(&mut state);
         }
         for Request { input, called, reply } in &self.world.requests {

@@ -10,13 +10,13 @@ use crate::kit::trace::Record;
 /// Maximum time that a loss of power waits for a write, in nanoseconds.
 ///
 /// It waits because it does the most harm while a record is not durable.
-const WRITE_PATIENCE: u64 = 200 * MILLISECOND;
+const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
 
 impl<P: Protocol> Run<'_, P> {
     /// Begins or ends a fault of the plan.
-    pub(super) fn switch(&mut self, place: usize, begins: bool) -> Verdict {
+    pub(super) fn toggle_fault(&mut self, fault_index: usize, begins: bool) -> Verdict {
         let scenario = self.scenario;
-        let window = &scenario.faults[place];
+        let window = &scenario.faults[fault_index];
         let verb = if begins { "begins" } else { "ends" };
         self.trace.record_text(self.world.now, format_args!("fault {} {verb}: {}", window.id, window.fault));
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
@@ -24,23 +24,23 @@ impl<P: Protocol> Run<'_, P> {
         self.network.set(window, begins);
         let Some(node) = window.fault.target() else { return Ok(()) };
         if begins {
-            self.begin(node, place, window);
+            self.begin(node, fault_index, window);
             return Ok(());
         }
-        self.end(node, place, window)
+        self.end(node, fault_index, window)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
-    fn begin(&mut self, number: u64, place: usize, window: &Window) {
+    fn begin(&mut self, number: u64, fault_index: usize, window: &Window) {
         let now = self.world.now;
         let node = self.world.node(number);
         match &window.fault {
-            Fault::Restart { .. } => return self.stop(number, place),
+            Fault::Restart { .. } => return self.stop(number, fault_index),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
-                node.pending_crash = Some(place);
+                node.pending_crash = Some(fault_index);
                 let half = (window.ends - window.begins) * MILLISECOND / 2;
-                let event = Event::PowerLoss { node: number, place };
-                return self.queue.push(now + half.min(WRITE_PATIENCE), event);
+                let event = Event::PowerLoss { node: number, fault_index };
+                return self.queue.push(now + half.min(WRITE_WAIT_MAX), event);
             }
             Fault::Pause { .. } => {
                 if let Some(running) = &mut node.running {
@@ -51,7 +51,7 @@ impl<P: Protocol> Run<'_, P> {
             Fault::ClockDrift { ppm, .. } => node.clock.drift(now, *ppm),
             Fault::SlowSync { .. } => {
                 // Its effect is counted later, at each slow sync.
-                node.slow = Some(place);
+                node.slow_sync = Some(fault_index);
                 return;
             }
             _ => return,
@@ -63,7 +63,7 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are over when they have begun")]
-    fn end(&mut self, number: u64, place: usize, window: &Window) -> Verdict {
+    fn end(&mut self, number: u64, fault_index: usize, window: &Window) -> Verdict {
         let now = self.world.now;
         let node = self.world.node(number);
         match &window.fault {
@@ -71,47 +71,47 @@ impl<P: Protocol> Run<'_, P> {
             | Fault::PowerLoss { .. }
             | Fault::TornWrites { .. }
             | Fault::ReorderedWrites { .. } => {
-                if node.pending_crash == Some(place) {
+                if node.pending_crash == Some(fault_index) {
                     node.pending_crash = None;
                 }
-                node.down.remove(&place);
+                node.down.remove(&fault_index);
                 return self.start(number);
             }
             Fault::Pause { .. } => {
                 let waiting = node.running.as_mut().and_then(|running| running.paused.take());
                 for event in waiting.into_iter().flatten() {
-                    self.reach(number, event)?;
+                    self.dispatch(number, event)?;
                 }
             }
             Fault::ClockDrift { .. } => {
                 node.clock.drift(now, 0);
                 self.set_timer(number);
             }
-            Fault::SlowSync { .. } => node.slow = None,
+            Fault::SlowSync { .. } => node.slow_sync = None,
             _ => {}
         }
         Ok(())
     }
 
     /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
-    pub(super) fn endanger(&mut self, number: u64) {
-        let Some(place) = self.world.node(number).pending_crash else { return };
-        let choices = self.choices.stream(Draw::PowerLoss, self.scenario.faults[place].id);
-        if choices.chance(1, 2) {
-            let delay = choices.below(self.setting.sync_micros.end) * MICROSECOND;
-            self.queue.push(self.world.now + delay, Event::PowerLoss { node: number, place });
+    pub(super) fn maybe_schedule_power_loss(&mut self, number: u64) {
+        let Some(fault_index) = self.world.node(number).pending_crash else { return };
+        let rng = self.choices.stream(Draw::PowerLoss, self.scenario.faults[fault_index].id);
+        if rng.chance(1, 2) {
+            let delay = rng.below(self.setting.sync_micros.end) * MICROSECOND;
+            self.queue.push(self.world.now + delay, Event::PowerLoss { node: number, fault_index });
         }
     }
 
     /// Stops the process of a node, and keeps the node down until the fault ends.
-    pub(super) fn stop(&mut self, number: u64, place: usize) {
-        let window = &self.scenario.faults[place];
+    pub(super) fn stop(&mut self, number: u64, fault_index: usize) {
+        let window = &self.scenario.faults[fault_index];
         let kind = window.fault.kind();
         let cut = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
         self.trace.record_text(self.world.now, format_args!("node {number} stops"));
         let node = self.world.node(number);
         node.pending_crash = None;
-        node.down.insert(place);
+        node.down.insert(fault_index);
         node.disk.cut(cut, self.choices.stream(Draw::PowerLoss, window.id));
         if node.running.take().is_some() {
             self.trace.draw(|picture| picture.stops(self.world.now, number));

@@ -30,7 +30,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Passes an event to the process of a node. Queues it while the process is paused, and drops it if the node is
     /// down.
-    pub(super) fn reach(&mut self, number: u64, event: NodeEvent<P>) -> Verdict {
+    pub(super) fn dispatch(&mut self, number: u64, event: NodeEvent<P>) -> Verdict {
         let node = self.world.node(number);
         let Some(running) = &mut node.running else { return Ok(()) };
         if let Some(waiting) = &mut running.paused {
@@ -107,7 +107,7 @@ impl<P: Protocol> Run<'_, P> {
                 self.perform(number, action);
             }
         }
-        has_too_many_outputs(number)
+        panic_on_endless_outputs(number)
     }
 
     /// Schedules the event for the earliest timer of a node. This is needed after each step and each change of its
@@ -133,7 +133,7 @@ impl<P: Protocol> Run<'_, P> {
             Action::Send { to, input } => self.send(Host(number), to, input),
             Action::Write(record) => {
                 self.world.node(number).disk.write(record);
-                self.endanger(number);
+                self.maybe_schedule_power_loss(number);
             }
             Action::Sync(input) => self.sync(number, input),
             Action::Wait { after, input } => {
@@ -176,8 +176,8 @@ impl<P: Protocol> Run<'_, P> {
         let range = &self.setting.sync_micros;
         let mut micros = self.choices.stream(Draw::Disk, number).between(range.start, range.end);
         let node = self.world.node(number);
-        if let Some(place) = node.slow
-            && let Window { id, fault: Fault::SlowSync { most, .. }, .. } = &self.scenario.faults[place]
+        if let Some(fault_index) = node.slow_sync
+            && let Window { id, fault: Fault::SlowSync { most, .. }, .. } = &self.scenario.faults[fault_index]
         {
             micros += self.choices.choose(Draw::Fault, *id, most * 1000);
             self.report.effects.count(*id, FaultKind::SlowSync);
@@ -189,6 +189,6 @@ impl<P: Protocol> Run<'_, P> {
 }
 
 /// Ends the run with a panic, because the machine of a node never runs out of outputs.
-pub(super) fn has_too_many_outputs(number: u64) -> ! {
+pub(super) fn panic_on_endless_outputs(number: u64) -> ! {
     panic!("node {number} has more than {OUTPUTS_MAX} outputs; does `poll` remove what it returns?")
 }

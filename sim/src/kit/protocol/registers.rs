@@ -27,7 +27,7 @@ pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
 /// A write without an answer may or may not have taken effect. If no other call depends on its value, it can be treated
 /// as if it had not. Such writes are left out, because they are common when nodes crash, and each of them doubles the
 /// search.
-pub(super) fn judge(mut calls: Vec<Call>) -> Result<Verdict, Undecided> {
+pub(super) fn check(mut calls: Vec<Call>) -> Result<Verdict, Undecided> {
     let mut seen = BTreeSet::new();
     let mut compared = BTreeSet::new();
     for (_, RegisterCall { key, action }) in &calls {
@@ -70,9 +70,9 @@ mod tests {
     fn hundreds_of_unanswered_writes_do_not_hide_a_lost_write() {
         let mut calls: Vec<Call> = (1..300).map(|value| write(value..u64::MAX, value)).collect();
         calls.extend([write(400..410, 1000), read(420..430, 1000), read(440..450, 7)]);
-        assert_eq!(judge(calls.clone()), Ok(Ok(())), "the unanswered write of 7 took effect late");
+        assert_eq!(check(calls.clone()), Ok(Ok(())), "the unanswered write of 7 took effect late");
         calls.push(read(460..470, 1000));
-        let verdict = judge(calls).expect("the search is short");
+        let verdict = check(calls).expect("the search is short");
         assert_eq!(verdict.map_err(|found| found.rule), Err(Violation::LINEARIZABILITY.to_owned()));
     }
 }

@@ -69,7 +69,7 @@ impl Scenario {
     /// If a range in the [setting](Protocol::setting) of the protocol is empty, or its phases are not in order.
     pub fn draw<P: Protocol>(protocol: &P, seed: u64) -> Scenario {
         let setting = protocol.setting();
-        setting.assert_sound();
+        setting.assert_valid();
         let root = Seed::new(seed).child("protocol scenario", 0);
         let nodes = root.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
         let kinds: Vec<FaultKind> = KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();

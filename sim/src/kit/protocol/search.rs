@@ -132,12 +132,12 @@ pub fn inevitable<P: Protocol + Sync>(
 ) -> Option<Answer> {
     let report = run(protocol, scenario, Trace::off());
     let rule = report.violation?.rule;
-    let breaks = |at: Duration, attempt: u64| {
-        let choices = scenario.root().child("other luck", attempt);
-        let report = run_with(protocol, scenario, Trace::off(), Some((at, choices)));
+    let violates = |at: Duration, attempt: u64| {
+        let seed = scenario.root().child("other luck", attempt);
+        let report = run_with(protocol, scenario, Trace::off(), Some((at, seed)));
         report.violation.is_some_and(|violation| violation.rule == rule)
     };
-    Some(search(report.simulated, question, &breaks))
+    Some(search(report.simulated, question, &violates))
 }
 
 /// Returns the source code of a regression test for a failing scenario.

@@ -150,7 +150,7 @@ impl<P: Protocol> World<P> {
     /// If there is no such node.
     #[must_use]
     pub fn records(&self, node: u64) -> &[P::Record] {
-        self.nodes[place(node)].disk.records()
+        self.nodes[index_of(node)].disk.records()
     }
 
     /// Returns all requests so far, in the order of their IDs. The first one has the ID 1.
@@ -165,8 +165,8 @@ impl<P: Protocol> World<P> {
 
     /// Returns a request, or `None` if it was already answered. Only the first answer counts.
     pub(super) fn unanswered(&mut self, id: RequestId) -> Option<&mut Request<P>> {
-        let place = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
-        let Some(request) = place.and_then(|place| self.requests.get_mut(place)) else {
+        let index = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
+        let Some(request) = index.and_then(|index| self.requests.get_mut(index)) else {
             panic!("a node answers request {}, which no client has sent", id.0);
         };
         request.reply.is_none().then_some(request)
@@ -182,11 +182,11 @@ impl<P: Protocol> World<P> {
     }
 
     pub(super) fn node(&mut self, node: u64) -> &mut Node<P> {
-        &mut self.nodes[place(node)]
+        &mut self.nodes[index_of(node)]
     }
 }
 
-fn place(node: u64) -> usize {
+fn index_of(node: u64) -> usize {
     usize::try_from(node).ok().and_then(|node| node.checked_sub(1)).expect("nodes are numbered from 1")
 }
 
@@ -205,7 +205,7 @@ pub(super) struct Node<P: Protocol> {
     /// Loss of power that has begun, and waits for a write before it stops the node.
     pub(super) pending_crash: Option<usize>,
     /// Fault that slows down syncs.
-    pub(super) slow: Option<usize>,
+    pub(super) slow_sync: Option<usize>,
 }
 
 impl<P: Protocol> Node<P> {
@@ -218,7 +218,7 @@ impl<P: Protocol> Node<P> {
             clock: Skew::start(0),
             down: BTreeSet::new(),
             pending_crash: None,
-            slow: None,
+            slow_sync: None,
         }
     }
 

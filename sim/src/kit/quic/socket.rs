@@ -35,7 +35,7 @@ pub(crate) struct Datagrams {
     network_faults: Arc<Mutex<NetworkFaults>>,
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
-    post: Arc<Mutex<SocketTable>>,
+    sockets: Arc<Mutex<SocketTable>>,
 }
 
 /// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
@@ -45,7 +45,7 @@ struct SocketTable {
     bound: BTreeSet<SocketAddr>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     /// Sequence number of the last datagram.
-    sent: u64,
+    last_sequence: u64,
     /// Whether a process is being dropped. quinn then refuses pending connections, which a crashed process must not do.
     is_muted: bool,
 }
@@ -65,18 +65,18 @@ impl Datagrams {
         effects: Arc<Mutex<Effects>>,
         trace: Arc<Mutex<Trace>>,
     ) -> Datagrams {
-        Datagrams { network_faults, effects, trace, post: Arc::default() }
+        Datagrams { network_faults, effects, trace, sockets: Arc::default() }
     }
 
     /// Sets the IP address of a host.
     pub(crate) fn place(&self, address: IpAddr, host: Host) {
-        lock(&self.post).hosts.insert(address, host);
+        lock(&self.sockets).hosts.insert(address, host);
     }
 
     /// Discards all datagrams until the [end of the process](Self::end_process) that is running.
     #[cfg(feature = "application")]
     pub(crate) fn mute(&self) {
-        lock(&self.post).is_muted = true;
+        lock(&self.sockets).is_muted = true;
     }
 
     /// Drops the process of the host at `address` without letting it send, and frees all ports of that host.
@@ -84,9 +84,9 @@ impl Datagrams {
     pub(crate) fn end_process(&self, address: IpAddr, drop_process: impl FnOnce()) {
         self.mute();
         drop_process();
-        let mut post = lock(&self.post);
-        post.is_muted = false;
-        post.bound.retain(|bound| bound.ip() != address);
+        let mut sockets = lock(&self.sockets);
+        sockets.is_muted = false;
+        sockets.bound.retain(|bound| bound.ip() != address);
     }
 
     /// Decides whether and when a datagram arrives, and adds it to the trace.
@@ -100,11 +100,12 @@ impl Datagrams {
         mut carry: impl FnMut(u64, &[u8]),
     ) {
         let (source, destination) = {
-            let post = lock(&self.post);
-            if post.is_muted {
+            let sockets = lock(&self.sockets);
+            if sockets.is_muted {
                 return;
             }
-            let host = |address: SocketAddr| post.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
+            let host =
+                |address: SocketAddr| sockets.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
             (host(from), host(to))
         };
         let length = datagram.len();
@@ -126,10 +127,10 @@ impl Datagrams {
 
     /// Puts a datagram into the mailbox of its destination, which can read it from the time `due` on, in nanoseconds.
     pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
-        let mut post = lock(&self.post);
-        post.sent += 1;
-        let due = (due, post.sent);
-        let mailbox = post.mailboxes.entry(to).or_default();
+        let mut sockets = lock(&self.sockets);
+        sockets.last_sequence += 1;
+        let due = (due, sockets.last_sequence);
+        let mailbox = sockets.mailboxes.entry(to).or_default();
         mailbox.arriving.insert(due, (from, datagram.to_vec()));
         if let Some(waker) = mailbox.waker.take() {
             waker.wake();
@@ -139,18 +140,18 @@ impl Datagrams {
     /// Returns the IP address of a host.
     #[cfg(feature = "application")]
     pub(crate) fn address_of(&self, host: Host) -> io::Result<IpAddr> {
-        let placed = lock(&self.post).hosts.iter().find(|(_, placed)| **placed == host).map(|(ip, _)| *ip);
+        let placed = lock(&self.sockets).hosts.iter().find(|(_, placed)| **placed == host).map(|(ip, _)| *ip);
         placed.ok_or(io::ErrorKind::AddrNotAvailable.into())
     }
 
     fn bind(&self, ip: IpAddr, port: u16) -> io::Result<SocketAddr> {
-        let mut post = lock(&self.post);
-        let free = |port: &u16| !post.bound.contains(&SocketAddr::new(ip, *port));
+        let mut sockets = lock(&self.sockets);
+        let free = |port: &u16| !sockets.bound.contains(&SocketAddr::new(ip, *port));
         let port = if port == 0 { (FIRST_PORT..u16::MAX).find(free) } else { Some(port).filter(free) };
         let address = SocketAddr::new(ip, port.ok_or(io::ErrorKind::AddrInUse)?);
-        post.bound.insert(address);
+        sockets.bound.insert(address);
         // Datagrams that were due while no socket was bound to the address are lost.
-        let mailbox = post.mailboxes.entry(address).or_default();
+        let mailbox = sockets.mailboxes.entry(address).or_default();
         mailbox.arriving = mailbox.arriving.split_off(&(sim_nanos(), 0));
         Ok(address)
     }
@@ -161,15 +162,15 @@ pub(crate) struct SimSocket {
     pub(super) address: SocketAddr,
     datagrams: Datagrams,
     /// Wakes the reader when the next datagram is due.
-    alarm: Mutex<Pin<Box<Sleep>>>,
+    timer: Mutex<Pin<Box<Sleep>>>,
 }
 
 impl SimSocket {
     /// Binds `port` (0 for any free port) on a host.
     pub(crate) fn bind(ip: IpAddr, port: u16, datagrams: Datagrams) -> io::Result<SimSocket> {
         let address = datagrams.bind(ip, port)?;
-        let alarm = Mutex::new(Box::pin(sleep_until(Instant::now())));
-        Ok(SimSocket { address, datagrams, alarm })
+        let timer = Mutex::new(Box::pin(sleep_until(Instant::now())));
+        Ok(SimSocket { address, datagrams, timer })
     }
 }
 
@@ -195,8 +196,8 @@ impl AsyncUdpSocket for SimSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut post = lock(&self.datagrams.post);
-        let mailbox = post.mailboxes.entry(self.address).or_default();
+        let mut sockets = lock(&self.datagrams.sockets);
+        let mailbox = sockets.mailboxes.entry(self.address).or_default();
         let now = sim_nanos();
         let Some((&(due, number), _)) = mailbox.arriving.first_key_value() else {
             mailbox.waker = Some(cx.waker().clone());
@@ -204,10 +205,10 @@ impl AsyncUdpSocket for SimSocket {
         };
         if due > now {
             mailbox.waker = Some(cx.waker().clone());
-            let mut alarm = lock(&self.alarm);
-            alarm.as_mut().reset(Instant::now() + Duration::from_nanos(due - now));
+            let mut timer = lock(&self.timer);
+            timer.as_mut().reset(Instant::now() + Duration::from_nanos(due - now));
             // If the timer has already fired, wake quinn, so that it polls again.
-            if alarm.as_mut().poll(cx).is_ready() {
+            if timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;
@@ -231,7 +232,7 @@ impl AsyncUdpSocket for SimSocket {
 
 impl Drop for SimSocket {
     fn drop(&mut self) {
-        lock(&self.datagrams.post).bound.remove(&self.address);
+        lock(&self.datagrams.sockets).bound.remove(&self.address);
     }
 }
 

@@ -82,7 +82,7 @@ impl NodeView {
         let mut node_view = NodeView { text: String::new(), ..NodeView::down() };
         match node.standing() {
             None => node_view.text.push_str("belongs to no cluster yet"),
-            Some(standing) => node_view.stands(standing),
+            Some(soft_state) => node_view.set_soft_state(soft_state),
         }
         if let Some(indexes) = node.indexes() {
             node_view.commit = number(indexes.commit.value());
@@ -99,33 +99,33 @@ impl NodeView {
         if let Some(halt) = node.halted() {
             let _ = write!(node_view.text, "; halted: {halt}");
         }
-        node_view.replicates(node);
+        node_view.add_replicas(node);
         node_view
     }
 
-    fn stands(&mut self, standing: raft::SoftState) {
-        self.role = match standing.role {
+    fn set_soft_state(&mut self, soft_state: raft::SoftState) {
+        self.role = match soft_state.role {
             raft::Role::Follower => Role::Follower,
             raft::Role::PreCandidate => Role::PreCandidate,
             raft::Role::Candidate => Role::Candidate,
             raft::Role::Leader => Role::Leader,
         };
-        self.term = number(standing.term.value());
-        self.leader = standing.leader.map_or(0, |leader| number(leader.value()));
+        self.term = number(soft_state.term.value());
+        self.leader = soft_state.leader.map_or(0, |leader| number(leader.value()));
     }
 
-    fn replicates<S: StateMachine>(&mut self, node: &Node<S>) {
+    fn add_replicas<S: StateMachine>(&mut self, node: &Node<S>) {
         let Some(replicas) = node.replicas() else { return };
         let mut more = 0;
-        for (place, (partition, replica)) in replicas.iter().enumerate() {
+        for (index, (partition, replica)) in replicas.iter().enumerate() {
             let record = &replica.view().partition;
             let high_watermark = replica.high_watermark();
             let log = replica.log();
-            if place == 0 {
+            if index == 0 {
                 self.epoch = number(record.leader_epoch.value());
                 self.high_watermark = number(high_watermark.value());
             }
-            if place >= PARTITIONS_MAX {
+            if index >= PARTITIONS_MAX {
                 more += 1;
                 continue;
             }

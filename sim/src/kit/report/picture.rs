@@ -105,7 +105,7 @@ pub struct Picture {
     /// The latest events. `first` is the number of the first of them.
     pub(super) events: VecDeque<Event>,
     pub(super) first: usize,
-    most: usize,
+    events_max: usize,
     pub(super) arrows: Vec<Arrow>,
     /// Arrows that have not arrived, by message.
     open: SortedMap<Key, VecDeque<usize>>,
@@ -118,13 +118,13 @@ pub struct Picture {
 }
 
 impl Picture {
-    /// Creates an empty picture that keeps the last `most` events.
+    /// Creates an empty picture that keeps the last `events_max` events.
     #[must_use]
-    pub fn new(most: usize) -> Picture {
+    pub fn new(events_max: usize) -> Picture {
         Picture {
             events: VecDeque::new(),
             first: 0,
-            most: most.max(1),
+            events_max: events_max.max(1),
             arrows: Vec::new(),
             open: SortedMap::new(),
             arrived: SortedMap::new(),
@@ -265,7 +265,7 @@ impl Picture {
     pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
         // While a host is dropped, its time may be unknown, and is then 0.
         let at = self.events.back().map_or(at, |last| last.at.max(at));
-        if self.events.len() == self.most {
+        if self.events.len() == self.events_max {
             self.events.pop_front();
             self.first += 1;
         }

@@ -58,13 +58,13 @@ impl Kind {
 
 /// Formats a value with `Debug`, and truncates the text to a limited length.
 pub fn brief(value: &impl Debug) -> String {
-    cut(format!("{value:?}"), TEXT_MAX)
+    truncate(format!("{value:?}"), TEXT_MAX)
 }
 
-/// Truncates a text to at most `most` bytes, between two characters.
-pub(super) fn cut(mut text: String, most: usize) -> String {
-    if text.len() > most {
-        let end = (0..=most).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+/// Truncates a text to at most `length_max` bytes, between two characters.
+pub(super) fn truncate(mut text: String, length_max: usize) -> String {
+    if text.len() > length_max {
+        let end = (0..=length_max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
         text.truncate(end);
         text.push('…');
     }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn long_text_is_truncated_at_a_character_boundary() {
-        assert_eq!(cut("äöü".to_owned(), 3), "ä…");
-        assert_eq!(cut("abc".to_owned(), 3), "abc");
+        assert_eq!(truncate("äöü".to_owned(), 3), "ä…");
+        assert_eq!(truncate("abc".to_owned(), 3), "abc");
     }
 }

@@ -12,7 +12,7 @@ pub struct Skew {
     /// World time of the last change of the rate or the offset.
     since: u64,
     /// Time on the node's clock at that moment, in nanoseconds.
-    shown: u64,
+    local_nanos: u64,
     /// Drift: how much faster than the world's clock it runs, in parts per million.
     ppm: i64,
 }
@@ -20,24 +20,24 @@ pub struct Skew {
 impl Skew {
     /// Creates a clock that shows zero at `now` and has no drift.
     pub fn start(now: u64) -> Skew {
-        Skew { since: now, shown: 0, ppm: 0 }
+        Skew { since: now, local_nanos: 0, ppm: 0 }
     }
 
     /// Resets the clock to zero at `now`, for a new process. The drift stays, since the hardware is the same.
     pub fn restart(&mut self, now: u64) {
-        *self = Skew { since: now, shown: 0, ppm: self.ppm };
+        *self = Skew { since: now, local_nanos: 0, ppm: self.ppm };
     }
 
     /// Returns the time on the node's clock.
     pub fn local(&self, now: u64) -> Instant {
         let passed = i128::from(now.saturating_sub(self.since));
-        let shown = i128::from(self.shown) + passed * (MILLION + i128::from(self.ppm)) / MILLION;
-        Instant::from_nanos(saturating_u64(shown))
+        let local_nanos = i128::from(self.local_nanos) + passed * (MILLION + i128::from(self.ppm)) / MILLION;
+        Instant::from_nanos(saturating_u64(local_nanos))
     }
 
     /// Returns the earliest world time at which the node's clock shows `instant`.
     pub fn world(&self, instant: Instant) -> u64 {
-        let ahead = i128::from(instant.as_nanos().saturating_sub(self.shown));
+        let ahead = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
         let rate = MILLION + i128::from(self.ppm);
         let passed = (ahead * MILLION + rate - 1) / rate;
         self.since.saturating_add(saturating_u64(passed))
@@ -45,13 +45,13 @@ impl Skew {
 
     /// Changes the drift from `now` on.
     pub fn drift(&mut self, now: u64, ppm: i64) {
-        *self = Skew { since: now, shown: self.local(now).as_nanos(), ppm };
+        *self = Skew { since: now, local_nanos: self.local(now).as_nanos(), ppm };
     }
 
     /// Moves the clock ahead by this number of nanoseconds.
     pub fn jump(&mut self, now: u64, ahead: u64) {
-        let shown = self.local(now).as_nanos().saturating_add(ahead);
-        *self = Skew { since: now, shown, ppm: self.ppm };
+        let local_nanos = self.local(now).as_nanos().saturating_add(ahead);
+        *self = Skew { since: now, local_nanos, ppm: self.ppm };
     }
 }
 

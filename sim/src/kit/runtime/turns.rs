@@ -15,7 +15,7 @@ use crate::kit::runtime::panics::caught;
 
 std::thread_local! {
     /// Number of this thread among those that take turns. The first one is 0, as are threads that take no part.
-    static OWN: Cell<u64> = const { Cell::new(0) };
+    static THREAD_NUMBER: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Threads that take turns.
@@ -28,7 +28,7 @@ struct Inner {
 }
 
 struct State {
-    choices: Stream,
+    rng: Stream,
     /// The thread that runs.
     running: u64,
     /// Threads that have not ended.
@@ -41,8 +41,8 @@ struct State {
 impl State {
     /// Gives the turn to a random thread, and returns its number.
     fn next(&mut self) -> u64 {
-        let place = below(&mut self.choices, self.threads.len());
-        let next = self.threads.iter().nth(place);
+        let index = below(&mut self.rng, self.threads.len());
+        let next = self.threads.iter().nth(index);
         self.running = next.copied().unwrap_or_default();
         self.running
     }
@@ -51,22 +51,22 @@ impl State {
 impl Turns {
     /// Gives the first turn to the calling thread.
     #[must_use]
-    pub fn new(choices: Stream) -> Turns {
-        OWN.set(0);
+    pub fn new(rng: Stream) -> Turns {
+        THREAD_NUMBER.set(0);
         let threads = BTreeSet::from([0]);
-        let state = State { choices, running: 0, threads, last: 0, panic: None };
+        let state = State { rng, running: 0, threads, last: 0, panic: None };
         Turns(Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new() }))
     }
 
     /// Offers the turn to the other threads. In one of three cases a random thread goes on.
     pub fn pass(&self) {
         let mut state = lock(&self.0.state);
-        let switches = state.threads.len() > 1 && state.choices.chance(1, 3);
+        let switches = state.threads.len() > 1 && state.rng.chance(1, 3);
         if !switches {
             return;
         }
         let next = state.next();
-        if next != OWN.get() {
+        if next != THREAD_NUMBER.get() {
             drop(state);
             self.await_turn();
         }
@@ -77,7 +77,7 @@ impl Turns {
         while !is_over() {
             assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
             let next = lock(&self.0.state).next();
-            if next != OWN.get() {
+            if next != THREAD_NUMBER.get() {
                 self.await_turn();
             }
         }
@@ -94,23 +94,23 @@ impl Turns {
     ///
     /// Panics if the system cannot start a thread.
     pub fn start(&self, work: impl FnOnce() + Send + 'static) {
-        let own = {
+        let number = {
             let mut state = lock(&self.0.state);
             state.last += 1;
-            let own = state.last;
-            state.threads.insert(own);
-            own
+            let number = state.last;
+            state.threads.insert(number);
+            number
         };
         let turns = self.clone();
         let run = move || {
-            OWN.set(own);
+            THREAD_NUMBER.set(number);
             turns.await_turn();
             let panic = caught(work).err();
             let mut state = lock(&turns.0.state);
             if let Some(panic) = panic {
                 state.panic.get_or_insert(panic);
             }
-            state.threads.remove(&own);
+            state.threads.remove(&number);
             state.next();
             turns.0.changed.notify_all();
         };
@@ -126,7 +126,7 @@ impl Turns {
     fn await_turn(&self) {
         self.0.changed.notify_all();
         let mut state = lock(&self.0.state);
-        while state.running != OWN.get() {
+        while state.running != THREAD_NUMBER.get() {
             state = unpoisoned(self.0.changed.wait(state));
         }
     }
@@ -142,12 +142,12 @@ mod tests {
         let turns = Turns::new(Seed::new(seed).stream("turns", 0));
         let order = Arc::new(Mutex::new(Vec::new()));
         for thread in 0..3 {
-            let own = turns.clone();
+            let number = turns.clone();
             let order = Arc::clone(&order);
             turns.start(move || {
                 for _ in 0..10 {
                     lock(&order).push(thread);
-                    own.pass();
+                    number.pass();
                 }
             });
         }

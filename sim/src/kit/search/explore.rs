@@ -42,12 +42,12 @@ pub struct Fingerprint(u64);
 
 impl Fingerprint {
     /// Digits of the square root of 2.
-    const BEGINNING: u64 = 0x6a09_e667_f3bc_c908;
+    const OFFSET: u64 = 0x6a09_e667_f3bc_c908;
     /// Digits of the golden ratio.
     const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
     fn mix(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word ^ Self::BEGINNING) * u128::from(Self::FACTOR);
+        let product = u128::from(self.0 ^ word ^ Self::OFFSET) * u128::from(Self::FACTOR);
         let low = product & u128::from(u64::MAX);
         let high = product >> 64;
         self.0 = self.0.rotate_left(29) ^ u64::try_from(low ^ high).expect("the halves have 64 bits");
@@ -106,16 +106,16 @@ pub struct Explored<E> {
 }
 
 /// A state on the path to the current one.
-struct Stop<W: SmallWorld> {
+struct Frame<W: SmallWorld> {
     world: W,
     /// Events that have not been tried from this state.
     untried: Vec<W::Event>,
 }
 
-impl<W: SmallWorld> Stop<W> {
-    fn new(world: W) -> Stop<W> {
+impl<W: SmallWorld> Frame<W> {
+    fn new(world: W) -> Frame<W> {
         let untried = world.events();
-        Stop { world, untried }
+        Frame { world, untried }
     }
 }
 
@@ -125,16 +125,16 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
     let mut seen = BTreeSet::from([world.fingerprint()]);
     let mut explored = Explored { states: 1, steps: 0, is_all: false, violation: None };
     let mut path: Vec<W::Event> = Vec::new();
-    let mut stops = vec![Stop::new(world.clone())];
-    while let Some(stop) = stops.last_mut() {
-        let Some(event) = stop.untried.pop() else {
-            stops.pop();
+    let mut stack = vec![Frame::new(world.clone())];
+    while let Some(frame) = stack.last_mut() {
+        let Some(event) = frame.untried.pop() else {
+            stack.pop();
             path.pop();
             continue;
         };
-        let mut next = stop.world.clone();
+        let mut next = frame.world.clone();
         explored.steps += 1;
-        if let Some(text) = try_to(&mut next, &event) {
+        if let Some(text) = try_event(&mut next, &event) {
             path.push(event);
             explored.violation = Some(shorten(world, path, text));
             return explored;
@@ -145,7 +145,7 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
                 return explored;
             }
             path.push(event);
-            stops.push(Stop::new(next));
+            stack.push(Frame::new(next));
         }
     }
     explored.is_all = true;
@@ -153,25 +153,25 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
 }
 
 /// Carries out an event. Returns the message of the rule that it breaks, if any.
-fn try_to<W: SmallWorld>(world: &mut W, event: &W::Event) -> Option<String> {
+fn try_event<W: SmallWorld>(world: &mut W, event: &W::Event) -> Option<String> {
     caught(|| world.happen(event)).err()
 }
 
 /// Removes events one by one, as long as a rule is still broken.
 fn shorten<W: SmallWorld>(world: &W, mut path: Vec<W::Event>, mut text: String) -> (Vec<W::Event>, String) {
-    let mut place = 0;
-    while place < path.len() {
+    let mut index = 0;
+    while index < path.len() {
         let mut shorter = path.clone();
-        shorter.remove(place);
+        shorter.remove(index);
         match replay(world, &shorter) {
             Some((length, other)) => {
                 shorter.truncate(length);
                 path = shorter;
                 text = other;
                 // Events that were needed before may be unnecessary after this removal.
-                place = 0;
+                index = 0;
             }
-            None => place += 1,
+            None => index += 1,
         }
     }
     (path, text)
@@ -186,7 +186,7 @@ fn replay<W: SmallWorld>(world: &W, path: &[W::Event]) -> Option<(usize, String)
         if !world.events().contains(event) {
             return None;
         }
-        if let Some(text) = try_to(&mut world, event) {
+        if let Some(text) = try_event(&mut world, event) {
             return Some((number + 1, text));
         }
     }

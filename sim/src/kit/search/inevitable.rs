@@ -78,15 +78,15 @@ impl Args for Question {
 }
 
 impl FromArgMatches for Question {
-    fn from_arg_matches(given: &ArgMatches) -> Result<Question, clap::Error> {
-        let intervals = value(given, "times");
-        let cuts = value(given, "cuts");
-        let draws = value(given, "draws");
-        Ok(Question { intervals, cuts, draws, jobs: value(given, "jobs"), ignored: BTreeSet::new() })
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Question, clap::Error> {
+        let intervals = value(matches, "times");
+        let cuts = value(matches, "cuts");
+        let draws = value(matches, "draws");
+        Ok(Question { intervals, cuts, draws, jobs: value(matches, "jobs"), ignored: BTreeSet::new() })
     }
 
-    fn update_from_arg_matches(&mut self, given: &ArgMatches) -> Result<(), clap::Error> {
-        Question::from_arg_matches(given).map(|question| *self = question)
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Question::from_arg_matches(matches).map(|question| *self = question)
     }
 }
 
@@ -114,25 +114,25 @@ pub struct Answer {
 
 /// Replays any kind of failing run with other random draws from a series of times on.
 ///
-/// The run breaks a rule at the time `end`. `breaks` gets a time and the number of the attempt, which decides the draws
+/// The run breaks a rule at the time `end`. `violates` gets a time and the number of the attempt, which decides the draws
 /// from that time on. It replays the run with them, and returns whether the run breaks the same rule.
 #[must_use]
 pub fn search(
     end: Duration,
     question: &Question,
-    breaks: &(impl Fn(Duration, u64) -> bool + Sync),
+    violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Answer {
-    let times = (0..=question.intervals).map(|place| end * place / question.intervals.max(1));
-    let mut shares = play_all(&times.collect::<Vec<_>>(), question, breaks);
+    let times = (0..=question.intervals).map(|index| end * index / question.intervals.max(1));
+    let mut shares = play_all(&times.collect::<Vec<_>>(), question, violates);
     let mut step = highest_step(&shares, question.draws);
     for _ in 0..question.cuts {
         let Some((before, after)) = step else { break };
         let width = after.at - before.at;
-        let times: Vec<Duration> = (1..PIECES).map(|place| before.at + width * place / PIECES).collect();
-        let between = play_all(&times, question, breaks);
-        let pieces: Vec<Share> = [&[before], &between[..], &[after]].concat();
+        let times: Vec<Duration> = (1..PIECES).map(|index| before.at + width * index / PIECES).collect();
+        let between = play_all(&times, question, violates);
+        let parts: Vec<Share> = [&[before], &between[..], &[after]].concat();
         shares.extend(between);
-        match highest_step(&pieces, question.draws) {
+        match highest_step(&parts, question.draws) {
             Some(higher) => step = Some(higher),
             // The rise is spread over the parts, and none of them rises by more than chance.
             None => break,
@@ -214,13 +214,13 @@ fn is_beyond_chance(before: Share, after: Share, draws: u64) -> bool {
 fn play_all(
     times: &[Duration],
     question: &Question,
-    breaks: &(impl Fn(Duration, u64) -> bool + Sync),
+    violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Vec<Share> {
     let failed: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     each_seed(0..to_u64(times.len()) * question.draws, (1, 1), question.jobs, |run| {
-        let place = to_usize(run / question.draws);
-        if breaks(times[place], run % question.draws) {
-            failed[place].fetch_add(1, Ordering::Relaxed);
+        let index = to_usize(run / question.draws);
+        if violates(times[index], run % question.draws) {
+            failed[index].fetch_add(1, Ordering::Relaxed);
         }
         true
     });

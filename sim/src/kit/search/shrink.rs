@@ -73,7 +73,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         if (self.keep)(&best) {
             self.end_at_the_violation(&mut best);
             self.drop_faults(&mut best);
-            self.repeat(&mut best, S::REDUCTIONS.len(), &|scenario, place| S::REDUCTIONS[place](scenario));
+            self.repeat(&mut best, S::REDUCTIONS.len(), &|scenario, index| S::REDUCTIONS[index](scenario));
             let faults = best.scenario.faults().len();
             self.repeat(&mut best, faults, &halved);
             self.drop_faults(&mut best);
@@ -87,11 +87,11 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         let candidates = candidates
             .into_iter()
             .enumerate()
-            .filter_map(|(place, candidate)| Some((place, candidate.filter(is_new)?)));
+            .filter_map(|(index, candidate)| Some((index, candidate.filter(is_new)?)));
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
-        let (places, scenarios): (Vec<usize>, Vec<S>) = candidates.take(runs_left).unzip();
+        let (indexes, scenarios): (Vec<usize>, Vec<S>) = candidates.take(runs_left).unzip();
         let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.fail);
-        for ((place, scenario), failure) in places.into_iter().zip(&scenarios).zip(failures) {
+        for ((index, scenario), failure) in indexes.into_iter().zip(&scenarios).zip(failures) {
             best.runs += 1;
             let Some((violation, _)) = failure else { continue };
             best.scenario = scenario.clone();
@@ -99,7 +99,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             if !(self.keep)(best) {
                 self.runs_max = 0;
             }
-            return Some(place);
+            return Some(index);
         }
         None
     }
@@ -142,7 +142,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     fn repeat(&mut self, best: &mut Shrunk<S, V>, count: usize, change: &dyn Fn(&S, usize) -> Option<S>) {
         let mut first = 0;
         loop {
-            let candidates = (first..count).map(|place| change(&best.scenario, place)).collect();
+            let candidates = (first..count).map(|index| change(&best.scenario, index)).collect();
             let Some(skipped) = self.try_first(best, candidates) else { return };
             first += skipped;
         }
@@ -150,9 +150,9 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
 }
 
 /// Returns the scenario in which one fault lasts half as long.
-fn halved<S: Shrink>(scenario: &S, place: usize) -> Option<S> {
+fn halved<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
     let mut shorter = scenario.clone();
-    let window = shorter.faults_mut().get_mut(place)?;
+    let window = shorter.faults_mut().get_mut(index)?;
     let half = (window.ends - window.begins) / 2;
     window.ends = window.begins + half;
     (half >= WINDOW_MIN).then_some(shorter)

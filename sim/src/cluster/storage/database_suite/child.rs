@@ -19,26 +19,26 @@ use rivven_cluster::rng::Stream;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 
-/// The variable that has a child's [`Order`].
-const ORDER: &str = "RIVVEN_SUITE_CHILD";
+/// The variable that has a child's [`KillPlan`].
+const KILL_PLAN_VARIABLE: &str = "RIVVEN_SUITE_CHILD";
 
 static IS_COMMITTING: AtomicBool = AtomicBool::new(false);
 
 /// The test that a child runs, and the moment at which it dies.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Order {
+pub(super) struct KillPlan {
     pub(super) test: String,
     pub(super) path: PathBuf,
     /// The last commit that it survives.
-    pub(super) survives: u64,
+    pub(super) last_survived: u64,
     /// Interval at which the thread wakes, as a percentage of the time that this commit took.
     percent: u32,
 }
 
-impl Order {
+impl KillPlan {
     /// Returns the plan of this process, if it is a child.
-    pub(super) fn received() -> Option<Order> {
-        serde_json::from_str(&env::var(ORDER).ok()?).ok()
+    pub(super) fn from_environment() -> Option<KillPlan> {
+        serde_json::from_str(&env::var(KILL_PLAN_VARIABLE).ok()?).ok()
     }
 
     /// Runs the commit with this number.
@@ -47,7 +47,7 @@ impl Order {
         IS_COMMITTING.store(true, Ordering::SeqCst);
         commit();
         IS_COMMITTING.store(false, Ordering::SeqCst);
-        if number == self.survives {
+        if number == self.last_survived {
             let interval = began.elapsed() * self.percent / 100;
             thread::spawn(move || {
                 loop {
@@ -61,18 +61,18 @@ impl Order {
     }
 }
 
-/// Lets a child run a test on a directory, and die in a commit after `survives`.
-pub(super) fn kill_in_commit(test: &str, path: &Path, survives: u64, random: &mut Stream) {
+/// Lets a child run a test on a directory, and die in a commit after `last_survived`.
+pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, random: &mut Stream) {
     let percent = rivven_cluster::primitives::saturating_u32(random.between(1, 200));
-    let order = Order { test: test.to_owned(), path: path.to_owned(), survives, percent };
+    let plan = KillPlan { test: test.to_owned(), path: path.to_owned(), last_survived, percent };
     let mut child = Command::new(env::current_exe().expect("the program has a path"));
     // The test harness names each thread after its test.
     match thread::current().name().filter(|name| *name != "main") {
         Some(name) => child.args([name, "--exact", "--include-ignored"]),
         None => child.args(env::args_os().skip(1)),
     };
-    let order = serde_json::to_string(&order).expect("a temporary path is UTF-8");
-    let output = child.env(ORDER, order).output().expect("the program can start itself");
+    let plan = serde_json::to_string(&plan).expect("a temporary path is UTF-8");
+    let output = child.env(KILL_PLAN_VARIABLE, plan).output().expect("the program can start itself");
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(

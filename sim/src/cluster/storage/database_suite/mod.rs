@@ -12,12 +12,12 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::state_machine::{CopyMethod, Database, ReceivedFile};
 
-use self::child::Order;
+use self::child::KillPlan;
 pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, Rows, SOUND, Versioned, apply, commit, committed, contents, create, history, last_commit,
+    Contents, NO_FAULT, Rows, Versioned, apply, commit, committed, contents, create, history, last_commit,
     rows_after, sync, view_of,
 };
 use super::block_device::Cut;
@@ -64,21 +64,23 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
 /// Panics if the database violates this.
 pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
     let test = format!("{} {seed}", core::any::type_name::<R>());
-    match Order::received() {
-        Some(order) if order.test == test => commit_until_killed::<R>(&order, seed),
+    match KillPlan::from_environment() {
+        Some(plan) if plan.test == test => commit_until_killed::<R>(&plan, seed),
         Some(_) => {}
         None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test, seed),
         None => cut_inside_commits::<R>(seed),
     }
 }
 
-fn commit_until_killed<R: DatabaseRig>(order: &Order, seed: u64) {
-    let mut database = create::<R>(&R::Medium::at(&order.path).expect("it has a path"));
+fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
+    let mut database = create::<R>(&R::Medium::at(&plan.path).expect("it has a path"));
     // An engine may write only when it syncs. In one that does not, nearly all kills would hit the wait for the disk.
-    let always_syncs = order.survives.is_multiple_of(2);
+    let always_syncs = plan.last_survived.is_multiple_of(2);
     for number in 1..u64::MAX {
         apply::<R>(&mut database, seed, number);
-        order.commit(number, || commit(&mut database, number, always_syncs || number + 1 == order.survives));
+        plan.commit(number, || {
+            commit(&mut database, number, always_syncs || number + 1 == plan.last_survived)
+        });
     }
 }
 
@@ -87,13 +89,13 @@ fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
     let mut random = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILLS {
         let medium = R::Medium::default();
-        let survives = random.between(2, TRANSACTIONS);
-        child::kill_in_commit(test, medium.real_path().expect("it has a path"), survives, &mut random);
+        let last_survived = random.between(2, TRANSACTIONS);
+        child::kill_in_commit(test, medium.real_path().expect("it has a path"), last_survived, &mut random);
         let (number, found) = reopen::<R>(&medium);
         if to_usize(number) >= expected.len() {
             expected = history::<R>(seed, number + TRANSACTIONS);
         }
-        check_after_crash(number, &found, &expected, survives - 1, Cut::Killed);
+        check_after_crash(number, &found, &expected, last_survived - 1, Cut::Killed);
     }
 }
 
@@ -152,7 +154,7 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     if copy.copy_method() == CopyMethod::File {
         install(&mut copy, &copy_medium, &[]);
         assert_eq!(
-            contents(&Versioned { view: copy.view().expect(SOUND), version: 1 }),
+            contents(&Versioned { view: copy.view().expect(NO_FAULT), version: 1 }),
             Contents::default(),
             "an empty file is a new database"
         );
@@ -198,9 +200,9 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
     copy.clear_as(1)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
-    copy.commit(&[], false).expect(SOUND);
-    copy.clear_as(version).expect(SOUND);
-    copy.commit(&[], false).expect(SOUND);
+    copy.commit(&[], false).expect(NO_FAULT);
+    copy.clear_as(version).expect(NO_FAULT);
+    copy.commit(&[], false).expect(NO_FAULT);
     assert_eq!(committed(&copy), Contents::default(), "`clear` must delete all rows and the journal");
     let mut copied = Rows::new();
     let all = contents(view).rows;
@@ -212,20 +214,20 @@ fn copy_rows<R: DatabaseRig>(view: &Versioned, mut copy: R::Database, medium: &R
             "`rows` must continue after the given key"
         );
         for (key, value) in next.iter() {
-            copy.insert_as(version, key, value).expect(SOUND);
+            copy.insert_as(version, key, value).expect(NO_FAULT);
         }
         sync(&mut copy);
         drop(copy);
-        copy = R::open(medium.attach()).expect(SOUND);
+        copy = R::open(medium.attach()).expect(NO_FAULT);
         copied.extend(next);
     }
     copy
 }
 
 fn file_of(Versioned { view, .. }: &Versioned) -> Vec<u8> {
-    let mut file = vec![0; to_usize(view.file_length().expect(SOUND))];
+    let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
-        view.read_file(offset, buffer).expect(SOUND);
+        view.read_file(offset, buffer).expect(NO_FAULT);
     }
     file
 }
@@ -233,11 +235,11 @@ fn file_of(Versioned { view, .. }: &Versioned) -> Vec<u8> {
 fn install(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
     const NAME: &str = "state.copy";
     let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");
-    let mut file = folder.create(NAME).expect(SOUND);
-    file.write(0, bytes).and_then(|()| file.sync()).and_then(|()| folder.sync()).expect(SOUND);
+    let mut file = folder.create(NAME).expect(NO_FAULT);
+    file.write(0, bytes).and_then(|()| file.sync()).and_then(|()| folder.sync()).expect(NO_FAULT);
     medium.settle();
     let rename = |to: &str| folder.rename(NAME, to).and_then(|()| folder.sync());
-    database.install_file(&ReceivedFile::new(NAME, &rename)).expect(SOUND);
+    database.install_file(&ReceivedFile::new(NAME, &rename)).expect(NO_FAULT);
 }
 
 /// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
@@ -251,7 +253,7 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &Versioned, seed: u64) {
         if database.copy_method() == CopyMethod::File {
             install(&mut database, &medium, &file_of(view));
         } else {
-            database.clear_as(view.version).expect(SOUND);
+            database.clear_as(view.version).expect(NO_FAULT);
             sync(&mut database);
         }
         let new = committed(&database);

@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::{Context, Database, DatabaseResult, View};
 
 use super::medium::Medium;
 
-pub(super) const SOUND: &str = "the disk has no fault";
+pub(super) const NO_FAULT: &str = "the disk has no fault";
 /// Distance between the numbers of two records in the journal, so that they differ in several bytes.
 const RECORD_STRIDE: u64 = 255;
 
@@ -30,7 +30,7 @@ pub trait DatabaseRig {
     fn open(medium: Self::Medium) -> DatabaseResult<Self::Database>;
 
     /// Draws a command. Most commands should change a row.
-    fn command(choices: &mut Stream) -> Bytes;
+    fn command(rng: &mut Stream) -> Bytes;
 }
 
 pub(super) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -54,7 +54,7 @@ fn latest_version(database: &impl Database) -> u16 {
 }
 
 pub(super) fn view_of(database: &impl Database) -> Versioned {
-    Versioned { view: database.view().expect(SOUND), version: latest_version(database) }
+    Versioned { view: database.view().expect(NO_FAULT), version: latest_version(database) }
 }
 
 pub(super) fn rows_after(
@@ -68,14 +68,14 @@ pub(super) fn rows_after(
         rows.push((key.to_vec(), value.to_vec()));
         rows.len() < limit
     };
-    view.rows_as(*version, after, &mut add).expect(SOUND);
+    view.rows_as(*version, after, &mut add).expect(NO_FAULT);
     rows
 }
 
 /// Reads a view. Each record holds its own number.
 pub(super) fn contents(view: &Versioned) -> Contents {
     let first_from = |from: u64| {
-        let (number, record) = view.view.journal(from).expect(SOUND)?;
+        let (number, record) = view.view.journal(from).expect(NO_FAULT)?;
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
         assert!(number >= from, "`journal({from})` must not return record {number}");
         Some(number)
@@ -99,36 +99,36 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 
 /// Creates a database as a node does, and raises it to its latest version.
 pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
-    let mut database = R::open(medium.attach()).expect(SOUND);
-    let new = contents(&Versioned { view: database.view().expect(SOUND), version: 1 });
+    let mut database = R::open(medium.attach()).expect(NO_FAULT);
+    let new = contents(&Versioned { view: database.view().expect(NO_FAULT), version: 1 });
     assert_eq!(new, Contents::default(), "a new database must have no rows and no records");
-    database.initialize().expect(SOUND);
+    database.initialize().expect(NO_FAULT);
     if latest_version(&database) > 1 {
-        database.raised(&context_at(&database, 1)).expect(SOUND);
+        database.raised(&context_at(&database, 1)).expect(NO_FAULT);
     }
     sync(&mut database);
     database
 }
 
 pub(super) fn sync(database: &mut impl Database) {
-    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(SOUND);
+    database.commit(&[], true).and_then(|()| database.sync_commits()).expect(NO_FAULT);
 }
 
 /// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
 pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
-    let mut choices = Seed::new(seed).stream("commands", number);
-    let apply = |place| {
-        let mut context = context_at(database, number * 10 + place);
+    let mut rng = Seed::new(seed).stream("commands", number);
+    let apply = |step| {
+        let mut context = context_at(database, number * 10 + step);
         context.session = Some(LogIndex::new(number));
-        database.apply(&context, &R::command(&mut choices)).expect(SOUND)
+        database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT)
     };
     let answers = (0..number % 5).map(apply).collect();
     let context = context_at(database, number * 10 + 9);
-    if database.next_deadline().expect(SOUND).is_some_and(|deadline| deadline <= context.time) {
-        database.deadline_reached(&context).expect(SOUND);
+    if database.next_deadline().expect(NO_FAULT).is_some_and(|deadline| deadline <= context.time) {
+        database.deadline_reached(&context).expect(NO_FAULT);
     }
     if number.is_multiple_of(4) {
-        database.session_ended(&context, LogIndex::new(number - 2)).expect(SOUND);
+        database.session_ended(&context, LogIndex::new(number - 2)).expect(NO_FAULT);
     }
     answers
 }
@@ -142,7 +142,7 @@ pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) 
 }
 
 pub(super) fn commit(database: &mut impl Database, number: u64, sync: bool) {
-    try_commit(database, number, sync).expect(SOUND);
+    try_commit(database, number, sync).expect(NO_FAULT);
 }
 
 /// Returns what a database holds after each of its first transactions, beginning with none.

@@ -50,7 +50,7 @@ pub enum Step {
 /// A generator of random store operations that the contract allows, with a model of the expected state.
 #[derive(Clone)]
 pub struct Life {
-    choices: Stream,
+    rng: Stream,
     /// Durable state according to the contract.
     pub durable: Durable,
     /// Logs of the partitions, with their records, according to the contract.
@@ -68,9 +68,9 @@ impl Life {
         Life::of(Seed::new(seed).stream("storage suite", 0))
     }
 
-    /// Creates a generator that takes its randomness from `choices`.
-    pub fn of(choices: Stream) -> Life {
-        Life { choices, durable: Durable::default(), records: Logs::default(), saved: None, batches: 0 }
+    /// Creates a generator that takes its randomness from `rng`.
+    pub fn of(rng: Stream) -> Life {
+        Life { rng, durable: Durable::default(), records: Logs::default(), saved: None, batches: 0 }
     }
 
     /// Generates the next operation.
@@ -102,13 +102,13 @@ impl Life {
             }
             return Step::Write(batch);
         }
-        match self.choices.below(8) {
+        match self.rng.below(8) {
             0 => return self.save(),
             1 => batch.boot = Some(self.durable.boot.next()),
             2 => self.vote(&mut batch),
             _ => self.entries(&mut batch),
         }
-        if self.choices.chance(1, 2) {
+        if self.rng.chance(1, 2) {
             batch.logs = self.changes();
         }
         Step::Write(batch)
@@ -118,15 +118,15 @@ impl Life {
     fn changes(&mut self) -> Vec<Change> {
         let mut logs = self.records.clone();
         let mut changes = Vec::new();
-        for _ in 0..self.choices.between(1, 6) {
-            let number = u32::try_from(self.choices.below(PARTITIONS)).expect("a small number");
+        for _ in 0..self.rng.between(1, 6) {
+            let number = u32::try_from(self.rng.below(PARTITIONS)).expect("a small number");
             let partition = PartitionId { topic: TopicId::new(7), number };
             let (start, end) =
                 logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
-            let anywhere = Offset::new(self.choices.between(start, end + 1));
-            let what = match self.choices.below(24) {
+            let anywhere = Offset::new(self.rng.between(start, end + 1));
+            let what = match self.rng.below(24) {
                 0 => What::Remove,
-                1 => What::Restart(Offset::new(self.choices.between(start, end + 10))),
+                1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
                 2 | 3 => What::Truncate(anywhere),
                 4 | 5 => What::Trim(anywhere),
                 6 | 7 => What::Committed(anywhere),
@@ -141,12 +141,12 @@ impl Life {
 
     fn batch(&mut self, first: Offset) -> Batch {
         let value = self.bytes(900);
-        let count = u32::try_from(self.choices.between(1, 4)).expect("a small number");
+        let count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
         let all = vec![Record { key: None, value }; to_usize(count)];
-        let producer = ProducerId::new(self.choices.below(3));
-        let stamp = self.choices.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
+        let producer = ProducerId::new(self.rng.below(3));
+        let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
         let epoch = LeaderEpoch::new(self.batches / 20);
-        let time = WallSeconds(u32::try_from(self.choices.below(1 << 32)).expect("32 bits"));
+        let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
         Batch { first, epoch, count, stamp, time, records: records::encode(&all) }
     }
 
@@ -162,8 +162,8 @@ impl Life {
     /// Returns the store's error if a read fails.
     pub fn try_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
         for (partition, log) in self.records.iter() {
-            let from = Offset::new(self.choices.between(log.start().value(), log.end().value() + 1));
-            let until = Offset::new(self.choices.between(from.value(), log.end().value() + 1));
+            let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
+            let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
             let read = Read { partition, from, until, bytes: 1500 };
             let found = store.read(&read)?;
             let all = self.records.read(&read);
@@ -185,9 +185,9 @@ impl Life {
         }
     }
 
-    fn bytes(&mut self, most: u64) -> Bytes {
-        let mut bytes = vec![0; to_usize(self.choices.below(most))];
-        self.choices.fill(&mut bytes);
+    fn bytes(&mut self, length_max: u64) -> Bytes {
+        let mut bytes = vec![0; to_usize(self.rng.below(length_max))];
+        self.rng.fill(&mut bytes);
         Bytes::from(bytes)
     }
 
@@ -208,10 +208,9 @@ impl Life {
     fn entries(&mut self, batch: &mut WriteBatch) {
         let start = self.start().index.value();
         let last = self.last().index.value();
-        let first =
-            if self.choices.chance(1, 4) { self.choices.between(start + 1, last + 2) } else { last + 1 };
+        let first = if self.rng.chance(1, 4) { self.rng.between(start + 1, last + 2) } else { last + 1 };
         let term = self.durable.hard_state.term;
-        for index in first..first + self.choices.between(1, 6) {
+        for index in first..first + self.rng.between(1, 6) {
             let command = self.bytes(600);
             batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
         }
@@ -221,7 +220,7 @@ impl Life {
     fn save(&mut self) -> Step {
         let start = self.start().index.value();
         let last = self.last().index.value();
-        let index = LogIndex::new(self.choices.between(start + 1, last + 4));
+        let index = LogIndex::new(self.rng.between(start + 1, last + 4));
         let term = self.durable.hard_state.term.max(Term::new(1));
         let membership = Membership::of_voters([node(1), node(2)]);
         let snapshot = Snapshot { at: Position { index, term }, membership, state: self.bytes(5000) };
@@ -292,14 +291,15 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
         if let Step::Write(batch) = &step {
             after.apply(batch);
         }
-        at_each_cut(&rig, &step, |copy, store, place| {
-            copy.cut(place, &mut random);
+        at_each_cut(&rig, &step, |copy, store, crash_point| {
+            copy.cut(crash_point, &mut random);
             drop(store);
-            let mut store = copy.open().unwrap_or_else(|error| panic!("cut {place} of {step:?}: {error}"));
+            let mut store =
+                copy.open().unwrap_or_else(|error| panic!("cut {crash_point} of {step:?}: {error}"));
             let found = store.recover().expect("it was opened");
-            assert!(found == before || found == after, "cut {place} of {step:?}: {found:?}");
+            assert!(found == before || found == after, "cut {crash_point} of {step:?}: {found:?}");
             copy.settle();
-            continues(copy, store, &step, found == after, life.clone());
+            check_continues(copy, store, &step, found == after, life.clone());
         });
         life.done(&step);
     }
@@ -308,7 +308,7 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
 /// Repeats the operation that was interrupted, then continues with others.
 ///
 /// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
-fn continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
+fn check_continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
     let again = match step {
         Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
@@ -339,10 +339,10 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
     let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
-        at_each_cut(&rig, &step, |copy, store, place| {
-            copy.kill(place, &mut random);
+        at_each_cut(&rig, &step, |copy, store, crash_point| {
+            copy.kill(crash_point, &mut random);
             drop(store);
-            stays(copy, &mut random, &format!("killed at {place} of {step:?}"));
+            check_survives_power_loss(copy, &mut random, &format!("killed at {crash_point} of {step:?}"));
         });
         life.done(&step);
     }
@@ -350,15 +350,15 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
 
 /// Calls `interrupt` for each point at which the step can be cut, on a copy of the disk. Then completes it on `rig`.
 fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
-    for place in 0.. {
+    for crash_point in 0.. {
         let copy = rig.copy();
         let mut store = copy.open().expect("a sound disk");
         copy.settle();
         carry_out(&mut store, step).expect("a sound disk");
-        if place >= copy.cuts() {
+        if crash_point >= copy.cuts() {
             break;
         }
-        interrupt(&copy, store, place);
+        interrupt(&copy, store, crash_point);
     }
     let mut store = rig.open().expect("a sound disk");
     carry_out(&mut store, step).expect("a sound disk");
@@ -375,7 +375,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
     for process in 0..6 {
         if random.chance(1, 2) {
             // The power fails right after a start.
-            stays(&rig, &mut random, &format!("process {process}"));
+            check_survives_power_loss(&rig, &mut random, &format!("process {process}"));
         }
         let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
         rig.settle();
@@ -400,25 +400,25 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         } else {
             carry_out(&mut store, &step).expect("a sound disk");
         }
-        let place = below(&mut random, rig.cuts());
+        let crash_point = below(&mut random, rig.cuts());
         if random.chance(1, 2) {
-            rig.kill(place, &mut random)
+            rig.kill(crash_point, &mut random)
         } else {
-            rig.cut(place, &mut random)
+            rig.cut(crash_point, &mut random)
         }
         in_flight = Some(step);
     }
 }
 
 /// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
-fn stays<R: Rig>(rig: &R, random: &mut Stream, what: &str) -> Durable {
+fn check_survives_power_loss<R: Rig>(rig: &R, random: &mut Stream, context: &str) -> Durable {
     let read = || rig.open().and_then(|mut store| store.recover().map(|found| (store, found)));
-    let (store, found) = read().unwrap_or_else(|error| panic!("{what}: {error}"));
+    let (store, found) = read().unwrap_or_else(|error| panic!("{context}: {error}"));
     rig.settle();
     rig.cut(0, random);
     drop(store);
-    let (_, again) = read().unwrap_or_else(|error| panic!("{what}, then a power loss: {error}"));
-    assert_eq!(again, found, "{what}, then a power loss");
+    let (_, again) = read().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
+    assert_eq!(again, found, "{context}, then a power loss");
     found
 }
 
@@ -449,7 +449,7 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     rig.settle();
     rig.kill(0, &mut random);
     drop(store);
-    let found = stays(&rig, &mut random, "a failed sync");
+    let found = check_survives_power_loss(&rig, &mut random, "a failed sync");
     let before = life.durable.clone();
     life.done(&step);
     assert!(found == before || found == life.durable, "{found:?}");

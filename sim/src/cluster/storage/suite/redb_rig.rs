@@ -36,8 +36,8 @@ impl Rig for RedbRig {
         6
     }
 
-    fn cut(&self, place: usize, random: &mut Stream) {
-        let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][place % 3];
+    fn cut(&self, crash_point: usize, random: &mut Stream) {
+        let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][crash_point % 3];
         self.0.cut(cut, random);
     }
 

@@ -28,14 +28,14 @@ pub trait Rig: Sized {
     /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
     fn cuts(&self) -> usize;
 
-    /// Cuts the power at crash point `place`, one of those that [`cuts`](Rig::cuts) counts.
-    fn cut(&self, place: usize, random: &mut Stream);
+    /// Cuts the power at crash point `crash_point`, one of those that [`cuts`](Rig::cuts) counts.
+    fn cut(&self, crash_point: usize, random: &mut Stream);
 
-    /// Kills the process at crash point `place`. Its writes stay visible, but unsynced ones can still be lost.
+    /// Kills the process at crash point `crash_point`. Its writes stay visible, but unsynced ones can still be lost.
     ///
     /// A disk without a page cache does not need this method.
-    fn kill(&self, place: usize, random: &mut Stream) {
-        self.cut(place, random);
+    fn kill(&self, crash_point: usize, random: &mut Stream) {
+        self.cut(crash_point, random);
     }
 
     /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.

@@ -38,12 +38,12 @@ impl Rig for SegmentRig {
         self.0.pending() + 1
     }
 
-    fn cut(&self, place: usize, random: &mut Stream) {
-        self.0.cut_after(place, Cut::Torn, random);
+    fn cut(&self, crash_point: usize, random: &mut Stream) {
+        self.0.cut_after(crash_point, Cut::Torn, random);
     }
 
-    fn kill(&self, place: usize, random: &mut Stream) {
-        self.0.cut_after(place, Cut::Killed, random);
+    fn kill(&self, crash_point: usize, random: &mut Stream) {
+        self.0.cut_after(crash_point, Cut::Killed, random);
     }
 
     fn fail_next_sync(&self) {

@@ -16,7 +16,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
-use super::listing::Listing;
+use super::inventory::Inventory;
 use super::stored::{BatchImage, Image, InterruptedWrite, StoredDisk};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
@@ -43,9 +43,9 @@ pub(super) struct NodeDisk {
 /// The task of a write in progress.
 enum Write {
     /// It runs when its result is due, or before the next task.
-    Late(StoreTask),
+    Deferred(StoreTask),
     /// It has run, and this is its result.
-    Begun(NodeInput),
+    Started(NodeInput),
 }
 
 enum LogDisk {
@@ -125,7 +125,7 @@ impl NodeDisk {
         if !matches!(checked, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
             return Ok(found);
         }
-        self.set_aside()?;
+        self.quarantine()?;
         self.open_once(owner)
     }
 
@@ -195,7 +195,7 @@ impl NodeDisk {
     }
 
     /// Quarantines the store, as if it were damaged. A process that starts on the disk finds nothing.
-    pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
+    pub(super) fn quarantine(&mut self) -> Result<(), StorageError> {
         match &mut self.log {
             LogDisk::Batches(disk) => {
                 disk.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
@@ -206,7 +206,7 @@ impl NodeDisk {
                 // This is damage, which does not go through the faulty device. The next start meets its faults.
                 let faults = disk.medium.disk_faults();
                 disk.medium.set_disk_faults(DiskFaults::default());
-                let result = disk.set_aside();
+                let result = disk.quarantine();
                 disk.medium.set_disk_faults(faults);
                 result
             }
@@ -216,7 +216,7 @@ impl NodeDisk {
     /// Records a snapshot that the store has saved, which is durable only after [`complete_save`](Self::complete_save).
     pub(super) fn begin_save(&mut self, snapshot: &Snapshot) {
         if let Some(disk) = self.stored() {
-            disk.listing.snapshots.begin_save(snapshot.at);
+            disk.inventory.snapshots.begin_save(snapshot.at);
         }
     }
 
@@ -224,7 +224,7 @@ impl NodeDisk {
     pub(super) fn complete_save(&mut self) {
         if let LogDisk::Stored(disk) = &mut self.log {
             disk.medium.settle();
-            disk.listing.snapshots.complete_save();
+            disk.inventory.snapshots.complete_save();
         }
     }
 
@@ -241,7 +241,7 @@ impl NodeDisk {
 
     /// Like [`cut`](Self::cut), for the log only.
     pub(super) fn cut_log(&mut self, cut: Cut, random: &mut Stream) -> InterruptedWrite {
-        self.catch_up();
+        self.run_deferred_write();
         self.write = None;
         match &mut self.log {
             LogDisk::Batches(disk) => disk.cut(random),
@@ -292,7 +292,7 @@ impl NodeDisk {
     }
 
     /// Reads the durable state from a copy of a segment log.
-    pub(super) fn look(&self, owner: &Owner) -> Result<Durable, StorageError> {
+    pub(super) fn read_copy(&self, owner: &Owner) -> Result<Durable, StorageError> {
         let mut copy = NodeDisk::new(Store::Segments);
         copy.replace_files(self.files());
         copy.open(owner)
@@ -333,7 +333,7 @@ impl NodeDisk {
     }
 
     /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
-    pub(super) fn finish_tidying(&mut self) {
+    pub(super) fn finish_compaction(&mut self) {
         if let Some(disk) = self.stored() {
             while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
@@ -342,7 +342,7 @@ impl NodeDisk {
 
     /// Undoes the decay of batches without the node.
     pub(super) fn restore_batches(&mut self, task: &Upkeep) -> UpkeepResult {
-        self.catch_up();
+        self.run_deferred_write();
         if self.has_failed || self.has_faults() {
             return UpkeepResult::Declined;
         }
@@ -359,50 +359,50 @@ impl NodeDisk {
     }
 
     /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
-    pub(super) fn limit(&mut self, room: Option<u64>) {
+    pub(super) fn limit(&mut self, free_space: Option<u64>) {
         if let Some(folder) = self.folder() {
-            folder.limit(room);
+            folder.limit(free_space);
         }
     }
 
     /// Checks whether a write has failed for lack of space since the store was opened.
-    pub(super) fn has_lacked_room(&mut self) -> bool {
+    pub(super) fn has_run_out_of_space(&mut self) -> bool {
         self.folder().is_some_and(SimFolder::has_lacked_room)
     }
 
     /// Returns the batches of records in a production store.
-    pub(super) fn listing(&self) -> Option<&Listing> {
+    pub(super) fn inventory(&self) -> Option<&Inventory> {
         match &self.log {
             LogDisk::Batches(_) => None,
-            LogDisk::Stored(disk) => Some(&disk.listing),
+            LogDisk::Stored(disk) => Some(&disk.inventory),
         }
     }
 
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
     pub(super) fn damage_snapshot(&mut self, pick: usize) -> bool {
-        let Some(StoredDisk { medium, listing, .. }) = self.stored() else { return false };
-        medium.folder().is_some_and(|folder| listing.snapshots.strike(folder, pick).is_some())
+        let Some(StoredDisk { medium, inventory, .. }) = self.stored() else { return false };
+        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, pick).is_some())
     }
 
     /// Records that the node has reported the repair.
-    pub(super) fn has_repaired_snapshot(&mut self, index: LogIndex) {
+    pub(super) fn on_snapshot_repaired(&mut self, index: LogIndex) {
         if let Some(disk) = self.stored() {
-            disk.listing.snapshots.repaired(index);
+            disk.inventory.snapshots.on_repaired(index);
         }
     }
 
     /// Checks whether the file of a snapshot is still damaged.
     pub(super) fn has_damaged_snapshot(&self) -> bool {
         let Some(folder) = self.folder() else { return false };
-        let Some(listing) = self.listing() else { return false };
-        listing.snapshots.is_in(folder, listing.snapshots.current)
+        let Some(inventory) = self.inventory() else { return false };
+        inventory.snapshots.is_damaged(folder, inventory.snapshots.current)
     }
 
     /// Checks whether a gap has replaced a segment with a hole.
     pub(super) fn has_replaced_a_hole(&mut self) -> bool {
         let Some(folder) = self.folder() else { return false };
-        let Some(listing) = self.listing() else { return false };
-        listing.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
+        let Some(inventory) = self.inventory() else { return false };
+        inventory.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
@@ -440,7 +440,7 @@ impl Storage for BatchDisk {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.keep(batch);
+        self.apply(batch);
         Ok(())
     }
 
@@ -466,7 +466,7 @@ impl BatchDisk {
         Err(StorageError::Failed { place: "the simulated disk".to_owned(), reason: reason.to_owned() })
     }
 
-    fn keep(&mut self, batch: &WriteBatch) {
+    fn apply(&mut self, batch: &WriteBatch) {
         self.durable.apply(batch);
         for change in &batch.logs {
             self.records.apply(change);
@@ -477,9 +477,9 @@ impl BatchDisk {
         let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
         let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
         if fails || random.chance(1, 2) {
-            return InterruptedWrite::Lost { shows: true };
+            return InterruptedWrite::Lost { is_typical: true };
         }
-        self.keep(&batch);
+        self.apply(&batch);
         InterruptedWrite::Kept
     }
 }

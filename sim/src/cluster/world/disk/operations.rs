@@ -10,32 +10,32 @@ use super::{LogDisk, NodeDisk, Write};
 use crate::cluster::storage::block_device::DiskFaults;
 
 impl NodeDisk {
-    /// Starts the task of a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
-    pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_late: bool) {
-        self.write = Some(Write::Late(task));
-        if !is_late {
-            self.catch_up();
+    /// Starts the task of a write. If the disk `is_deferred`, a snapshot that is saved meanwhile comes first.
+    pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_deferred: bool) {
+        self.write = Some(Write::Deferred(task));
+        if !is_deferred {
+            self.run_deferred_write();
         }
     }
 
     /// Runs any other task.
     pub(in crate::cluster::world) fn run(&mut self, task: StoreTask) -> NodeInput {
-        self.catch_up();
+        self.run_deferred_write();
         task.run(self)
     }
 
     /// Runs the task of a deferred write, if there is one.
-    pub(in crate::cluster::world) fn catch_up(&mut self) {
-        if let Some(Write::Late(task)) = self.write.take_if(|write| matches!(write, Write::Late(_))) {
-            self.write = Some(Write::Begun(task.run(self)));
+    pub(in crate::cluster::world) fn run_deferred_write(&mut self) {
+        if let Some(Write::Deferred(task)) = self.write.take_if(|write| matches!(write, Write::Deferred(_))) {
+            self.write = Some(Write::Started(task.run(self)));
         }
     }
 
     /// Completes the task of a write, and returns its result.
     pub(in crate::cluster::world) fn complete(&mut self) -> Option<NodeInput> {
-        self.catch_up();
+        self.run_deferred_write();
         self.settle();
-        let Write::Begun(result) = self.write.take()? else { return None };
+        let Write::Started(result) = self.write.take()? else { return None };
         Some(result)
     }
 
@@ -44,7 +44,7 @@ impl NodeDisk {
         match &mut self.log {
             LogDisk::Batches(disk) => {
                 if let Some(batch) = disk.in_flight.take() {
-                    disk.keep(&batch);
+                    disk.apply(&batch);
                 }
             }
             LogDisk::Stored(disk) => disk.settle(),
@@ -87,7 +87,7 @@ impl Storage for NodeDisk {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.change(|own| match &mut own.log {
+        self.change(|this| match &mut this.log {
             LogDisk::Batches(disk) => disk.begin(batch),
             LogDisk::Stored(disk) => disk.begin(batch),
         })
@@ -110,9 +110,9 @@ impl Storage for NodeDisk {
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
-        let result = self.change(|own| {
-            let has_faults = own.has_faults();
-            match own.stored() {
+        let result = self.change(|this| {
+            let has_faults = this.has_faults();
+            match this.stored() {
                 Some(disk) if !has_faults => disk.store().upkeep(task),
                 _ => Ok(UpkeepResult::Declined),
             }
@@ -125,7 +125,7 @@ impl Storage for NodeDisk {
         if !self.tidies || self.disk_faults() != DiskFaults::default() {
             return Ok(false);
         }
-        self.change(|own| own.stored().map_or(Ok(false), |disk| disk.store().tidy()))
+        self.change(|this| this.stored().map_or(Ok(false), |disk| disk.store().tidy()))
     }
 
     fn regains_room(&mut self) -> bool {
@@ -134,7 +134,7 @@ impl Storage for NodeDisk {
 
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
-        self.change(|own| own.stored().map_or(Ok(()), |disk| disk.store().finish()))?;
+        self.change(|this| this.stored().map_or(Ok(()), |disk| disk.store().finish()))?;
         self.settle();
         Ok(())
     }

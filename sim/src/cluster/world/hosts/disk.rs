@@ -36,7 +36,7 @@ pub(crate) struct SimDisk {
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
-    pub(super) under_way: Vec<PendingOperation>,
+    pub(super) pending: Vec<PendingOperation>,
 }
 
 /// An operation whose completion is delayed.
@@ -47,13 +47,13 @@ pub(super) struct PendingOperation {
 
 impl SimDisk {
     /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
-    pub(crate) fn draw_runtime(&mut self, tasks: &Turnstile) {
+    pub(crate) fn choose_runtime(&mut self, tasks: &Turnstile) {
         self.dedicated = self.latency.chance(1, 2).then(|| tasks.clone());
     }
 
-    fn draw_latency(&mut self) -> Duration {
-        let (least, most) = self.shape.write_micros;
-        let mut micros = self.latency.between(least, most);
+    fn random_latency(&mut self) -> Duration {
+        let (micros_min, micros_max) = self.shape.write_micros;
+        let mut micros = self.latency.between(micros_min, micros_max);
         if self.latency.chance(1, self.shape.slow_write_in) {
             micros += self.latency.below(self.shape.slow_write * 1000);
         }
@@ -65,9 +65,9 @@ impl SimDisk {
 
     fn work<T>(&self, work: impl FnOnce(&mut NodeDisk) -> T) -> T {
         let mut disk = lock(&self.disk);
-        let was_aiming = disk.disk_faults().misdirects_by.is_some();
+        let had_misdirection = disk.disk_faults().misdirects_by.is_some();
         let result = work(&mut disk);
-        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+        if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
             lock(&self.checkers).suspect(self.node);
         }
@@ -75,8 +75,8 @@ impl SimDisk {
     }
 
     fn finish_later(&mut self, completion: Completion) {
-        let due = Instant::now() + self.draw_latency();
-        self.under_way.push(PendingOperation { due, completion });
+        let due = Instant::now() + self.random_latency();
+        self.pending.push(PendingOperation { due, completion });
     }
 }
 
@@ -90,7 +90,7 @@ impl Disk for SimDisk {
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
         let Some(tasks) = self.dedicated.clone() else { return };
-        let Some(write) = self.under_way.last() else { return };
+        let Some(write) = self.pending.last() else { return };
         let until = (Instant::now() + PAUSE_MAX).min(write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
@@ -118,18 +118,18 @@ impl Disk for SimDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         if job.uses_state_machine() || job.uses_copy() {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
-            let mut further = 1..self.latency.between(1, 100);
-            let result = job.run_while(|| further.next().is_some());
-            let takes = Duration::from_micros(self.latency.below(2000));
+            let mut remaining_steps = 1..self.latency.between(1, 100);
+            let result = job.run_while(|| remaining_steps.next().is_some());
+            let duration = Duration::from_micros(self.latency.below(2000));
             lock(&self.disk).database.settle();
             return Box::pin(async move {
-                sleep(takes).await;
+                sleep(duration).await;
                 result
             });
         }
-        let takes = Duration::from_millis(self.latency.below(2000));
+        let duration = Duration::from_millis(self.latency.below(2000));
         Box::pin(async move {
-            sleep(takes).await;
+            sleep(duration).await;
             job.run()
         })
     }
@@ -153,11 +153,11 @@ impl Disk for SimDisk {
     }
 
     async fn completed(&mut self) -> Completion {
-        let next = (0..self.under_way.len()).min_by_key(|place| self.under_way[*place].due);
-        let Some(place) = next else { return core::future::pending().await };
-        sleep_until(self.under_way[place].due).await;
+        let next = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
+        let Some(index) = next else { return core::future::pending().await };
+        sleep_until(self.pending[index].due).await;
         let mut disk = lock(&self.disk);
-        let completion = self.under_way.remove(place).completion;
+        let completion = self.pending.remove(index).completion;
         match completion {
             Completion::Written(..) => disk.settle(),
             Completion::Saved(Ok(())) => disk.complete_save(),

@@ -74,9 +74,9 @@ impl NodeFaults {
     pub(crate) fn write_failed(&mut self, node: u64) -> bool {
         let lasting = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
         let active = lasting.into_iter().find(|kind| self.is_on(node, *kind));
-        let at_once =
+        let disk_faults =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let mut recent = at_once.into_iter().filter(|kind| self.last.contains_key(&(node, *kind)));
+        let mut recent = disk_faults.into_iter().filter(|kind| self.last.contains_key(&(node, *kind)));
         match active.or_else(|| recent.next()) {
             Some(kind) => self.count_effect(node, kind),
             None => false,

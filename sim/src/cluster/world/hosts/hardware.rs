@@ -70,7 +70,7 @@ impl Hardware {
     pub(crate) fn lift_limit(&self) -> bool {
         let mut disk = lock(&self.disk);
         disk.limit(None);
-        disk.has_lacked_room()
+        disk.has_run_out_of_space()
     }
 
     /// Begins or ends a fault that the disk reports as an error.

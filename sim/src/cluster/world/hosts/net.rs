@@ -95,10 +95,10 @@ struct SimResolver(NetworkState);
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let names = *lock(&self.0.names);
-        let Some(named) = Address::parse(name).filter(|named| names.lead_to(*named)) else {
+        let Some(named) = Address::parse(name).filter(|named| names.resolves(*named)) else {
             return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
         };
-        if named.is_second() {
+        if named.is_alias() {
             lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
         }
         let mut addresses = vec![SocketAddr::new((self.0.lookup)(named.node), name.port())];

@@ -91,8 +91,8 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         if let Output::SaveSnapshot(snapshot) = output {
             self.app.saves(&mut lock(&self.site.checkers), self.node, snapshot);
         }
-        if let Output::Event(Event::Standing(standing)) = output
-            && standing.role == Role::Leader
+        if let Output::Event(Event::Standing(soft_state)) = output
+            && soft_state.role == Role::Leader
         {
             lock(&self.site.counts).elections += 1;
         }
@@ -119,10 +119,10 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.ends_step(self.node, node, now);
         checkers.sessions_ended(self.node, &node.state_machine().take_ended());
         checkers.settled(self.node, outputs, node.standing(), node.indexes());
-        if let Some(standing) = node.standing()
+        if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {
-            checkers.shows_token(self.node, standing.term);
+            checkers.shows_token(self.node, soft_state.term);
         }
         checkers.gossips(self.node, node.gossip());
         checkers.replicates(self.node, node.replicas(), node.metadata());

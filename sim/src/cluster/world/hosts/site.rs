@@ -20,7 +20,7 @@ use crate::cluster::checkers::Checkers;
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::shape::{GOSSIP_PORT, Shape};
 use crate::cluster::world::identities::owner;
-use crate::cluster::world::listing::has_forgotten;
+use crate::cluster::world::inventory::starts_after_quarantine;
 use crate::kit::faults::{FaultKind, Host, NetworkFaults, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::{Record, Trace};
@@ -94,14 +94,14 @@ impl Site {
         hardware: &Hardware,
     ) -> Result<Durable, StorageError> {
         let mut disk = lock(&hardware.disk);
-        let was_aiming = disk.disk_faults().misdirects_by.is_some();
+        let had_misdirection = disk.disk_faults().misdirects_by.is_some();
         let opened = disk.open(&owner(node));
-        if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+        if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
             lock(&self.checkers).suspect(node);
         }
         let durable = opened?;
-        if has_forgotten(&durable) {
+        if starts_after_quarantine(&durable) {
             lock(&self.checkers).starts_after_quarantine(node);
             reachable!(lock(&self.marks), StoreSetAside);
         } else {
@@ -141,7 +141,7 @@ impl Site {
             shape: self.shape.clone(),
             node_faults: Arc::clone(&self.node_faults),
             checkers: Arc::clone(&self.checkers),
-            under_way: Vec::new(),
+            pending: Vec::new(),
         }
     }
 

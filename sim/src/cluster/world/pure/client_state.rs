@@ -16,11 +16,11 @@ use crate::cluster::checkers::Attempts;
 pub(super) struct Worker<M> {
     pub(super) ticket: Ticket,
     pub(super) memory: M,
-    pub(super) choices: Stream,
-    pub(super) under_way: Option<PendingCall>,
+    pub(super) rng: Stream,
+    pub(super) pending_call: Option<PendingCall>,
     pub(super) session: Option<LogIndex>,
     /// Time of the next call.
-    pub(super) rests_until: u64,
+    pub(super) next_call_at: u64,
     /// Lifetime of most of its sessions.
     pub(super) lifetime: Duration,
 }
@@ -48,5 +48,5 @@ pub(super) struct Client<M> {
     /// Time for which it is woken next.
     pub(super) wakes_at: u64,
     /// Node in the process of the client.
-    pub(super) own: Option<u64>,
+    pub(super) local_node: Option<u64>,
 }

@@ -10,8 +10,8 @@ use rivven_cluster::time::Instant;
 
 use super::client_state::{Client, Worker};
 use super::event::{Attempt, Event, FIRST_CLIENT};
-use super::requests::IDLE;
-use super::{World, client_key, place};
+use super::requests::IDLE_TIMEOUT;
+use super::{World, client_key, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Attempts;
 use crate::cluster::scenario::conditions::Trial;
@@ -26,15 +26,15 @@ impl<A: Application> World<A> {
         // Each client begins with another node.
         let order = (0..count).map(|step| (number + step) % count + 1);
         let mut nodes = Nodes::new(order.map(|node| Names::default().own(node).name()).collect());
-        let own = number.is_multiple_of(3).then_some(number % count + 1);
-        if let Some(own) = own {
-            nodes.set_own(Names::default().own(own).name());
+        let local_node = number.is_multiple_of(3).then_some(number % count + 1);
+        if let Some(local_node) = local_node {
+            nodes.set_own(Names::default().own(local_node).name());
         }
         let machine = ClientMachine::new(nodes, self.seed.child("client", number));
         let worker =
             Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime());
         let wakes_at = number * MILLISECOND;
-        let attempts = Attempts::new(own.map(|own| Names::default().own(own).name()));
+        let attempts = Attempts::new(local_node.map(|local_node| Names::default().own(local_node).name()));
         self.clients.push(Client {
             number,
             machine,
@@ -43,7 +43,7 @@ impl<A: Application> World<A> {
             last_command: None,
             paused_until: 0,
             wakes_at,
-            own,
+            local_node,
         });
         self.queue.push(wakes_at, Event::ClientWakes { client: number });
     }
@@ -51,7 +51,7 @@ impl<A: Application> World<A> {
     /// Replaces the random streams of the clients.
     pub(super) fn redraw_clients(&mut self) {
         for client in &mut self.clients {
-            client.worker.choices = self.seed.stream("workload", client.number);
+            client.worker.rng = self.seed.stream("workload", client.number);
         }
     }
 
@@ -67,9 +67,9 @@ impl<A: Application> World<A> {
     }
 
     /// Handles the timers of a client.
-    pub(super) fn client_wakes(&mut self, number: u64) {
+    pub(super) fn on_client_timer(&mut self, number: u64) {
         let now = self.instant();
-        let client = &mut self.clients[place(number)];
+        let client = &mut self.clients[index_of(number)];
         if client.paused_until > self.now {
             return self.queue.push(client.paused_until, Event::ClientWakes { client: number });
         }
@@ -77,14 +77,14 @@ impl<A: Application> World<A> {
             client.wakes_at = u64::MAX;
         }
         client.machine.handle_timeout(now);
-        self.go_on(place(number));
+        self.drive_client(index_of(number));
     }
 
     /// Handles the outcome of an attempt.
-    pub(super) fn answer_arrives(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
+    pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.instant();
         let Attempt { client, request: id, number, .. } = attempt;
-        if let Some(receiver) = self.clients.get(place(client))
+        if let Some(receiver) = self.clients.get(index_of(client))
             && receiver.paused_until > self.now
         {
             return self.queue.push(receiver.paused_until, Event::Answer { attempt, outcome });
@@ -92,22 +92,22 @@ impl<A: Application> World<A> {
         self.trace
             .draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.request_id(), &outcome));
         if client >= FIRST_CLIENT {
-            return self.program_hears(attempt, outcome);
+            return self.on_program_outcome(attempt, outcome);
         }
         if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.marks, Retried);
         }
-        self.clients[place(client)].attempts.hears(now, (id, number), &outcome);
-        self.clients[place(client)]
+        self.clients[index_of(client)].attempts.hears(now, (id, number), &outcome);
+        self.clients[index_of(client)]
             .machine
             .handle(now, ClientInput::Answered { id, attempt: number, outcome });
-        self.go_on(place(client));
+        self.drive_client(index_of(client));
     }
 
     /// Lets a worker take its next steps, and carries out what its client wants.
-    fn go_on(&mut self, place: usize) {
-        let mut wakes_at = self.take_steps(place);
-        while let Some(output) = self.clients[place].machine.poll() {
+    fn drive_client(&mut self, index: usize) {
+        let mut wakes_at = self.step_worker(index);
+        while let Some(output) = self.clients[index].machine.poll() {
             match output {
                 ClientOutput::Send { id, attempt, to, request } => {
                     if attempt > 1 && matches!(request, Request::Propose(Proposal::Once { .. })) {
@@ -115,30 +115,30 @@ impl<A: Application> World<A> {
                     }
                     let now = self.instant();
                     let node = Address::of(&to).node;
-                    let client = &mut self.clients[place];
+                    let client = &mut self.clients[index];
                     self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
                     let attempt = Attempt::new(client.number, id, attempt, node);
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
                     // A client that still runs is not in a process that stays paused.
-                    let is_local = client.own == Some(node) && !self.stays_paused(node);
-                    self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE);
+                    let is_local = client.local_node == Some(node) && !self.stays_paused(node);
+                    self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE_TIMEOUT);
                 }
                 ClientOutput::Done { id, result } => {
                     let now = self.instant();
-                    let client = &mut self.clients[place];
+                    let client = &mut self.clients[index];
                     self.checkers.note(client.attempts.done(now, &result, &client.machine));
                     if let Some((attempt, request)) = client.last_command.take()
                         && result.is_ok()
                     {
                         self.duplicate_later(attempt, request);
                     }
-                    self.call_is_done(place, id, result);
-                    wakes_at = self.take_steps(place);
+                    self.on_call_done(index, id, result);
+                    wakes_at = self.step_worker(index);
                 }
             }
         }
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         let deadline = client.machine.deadline().map_or(u64::MAX, Instant::as_nanos);
         let wakes_at = wakes_at.min(deadline).max(self.now + 1);
         if wakes_at < client.wakes_at {
@@ -162,16 +162,16 @@ impl<A: Application> World<A> {
     }
 
     /// Lets a worker take its next steps. Returns when it wants to be woken.
-    fn take_steps(&mut self, place: usize) -> u64 {
+    fn step_worker(&mut self, index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;
         let has_faults = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
         let is_over = now >= shape.work_until * MILLISECOND;
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
             let pause = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
             client.paused_until = now + pause * MILLISECOND;
         }
-        self.work(place, has_faults, is_over)
+        self.run_worker(index, has_faults, is_over)
     }
 }

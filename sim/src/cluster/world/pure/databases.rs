@@ -25,13 +25,13 @@ const FOREIGN_CALLS: u64 = 60;
 
 impl<A: Application> World<A> {
     /// Restarts a node with another database, if the cluster can do without its state.
-    pub(super) fn replace_database(&mut self, node: u64, by: Substitute, window: &Window) {
+    pub(super) fn replace_database(&mut self, node: u64, substitute: Substitute, window: &Window) {
         let all_have_state = self.hosts.iter().filter_map(Host::node).all(|node| !node.lacks_state());
         let has_database = self.host(node).node().is_some_and(|node| node.state_machine().stored().is_some());
         if !all_have_state || !self.can_spare(node) || !has_database {
             return;
         }
-        let image = match by {
+        let image = match substitute {
             Substitute::Empty => DatabaseImage::default(),
             Substitute::Stale => self.host(node).old_database.clone(),
             Substitute::Foreign => self.foreign_database(window),
@@ -39,7 +39,7 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         let database = &mut self.host(node).disk.database;
         database.replace(image);
-        database.may_be_foreign |= by == Substitute::Foreign;
+        database.may_be_foreign |= substitute == Substitute::Foreign;
         self.checkers.database_changed(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
         self.start_within(node, 10, 300);
@@ -47,7 +47,7 @@ impl<A: Application> World<A> {
 
     /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
     pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
-        let database = &self.hosts[super::place(node)].disk.database;
+        let database = &self.hosts[super::index_of(node)].disk.database;
         if !database.keeps_state || durable.snapshot.is_none() {
             return;
         }
@@ -72,30 +72,31 @@ impl<A: Application> World<A> {
             return;
         }
         let mut leader = None;
-        let mut without_room = Vec::new();
+        let mut out_of_space = Vec::new();
         let mut fetched = 0;
-        for (place, host) in self.hosts.iter().enumerate() {
+        for (index, host) in self.hosts.iter().enumerate() {
             let Some(node) = host.node() else { continue };
             let health = node.health();
-            if health.problems.iter().any(|it| matches!(it, Problem::QuorumAwaitsState { .. })) {
-                leader = Some(place);
+            if health.problems.iter().any(|problem| matches!(problem, Problem::QuorumAwaitsState { .. })) {
+                leader = Some(index);
             }
             // Retries are progress only after space was added. The problem stays reported for a part of that retry.
-            let lacks_room = health.problems.iter().any(|it| matches!(it, Problem::NoRoomForState { .. }));
-            if lacks_room && host.disk.database.enlarged_to.is_none() {
-                without_room.push(place);
+            let is_out_of_space =
+                health.problems.iter().any(|problem| matches!(problem, Problem::NoRoomForState { .. }));
+            if is_out_of_space && host.disk.database.enlarged_to.is_none() {
+                out_of_space.push(index);
             } else {
                 fetched += health.state_bytes_fetched.unwrap_or(0);
             }
         }
         let Some(leader) = leader else { return };
         // No deletion can commit, so only an operator can add space.
-        for place in without_room {
+        for index in out_of_space {
             if !limits.copies_file
                 && let Some(new_rows) = self.row_bytes(leader)
-                && self.estimated_capacity(place, new_rows).is_some_and(|needed| needed > limits.capacity)
+                && self.estimated_capacity(index, new_rows).is_some_and(|needed| needed > limits.capacity)
             {
-                let database = &mut self.hosts[place].disk.database;
+                let database = &mut self.hosts[index].disk.database;
                 database.enlarged_to = Some(2 * limits.capacity);
                 database.device.set_capacity(2 * limits.capacity);
                 self.checkers.exempt(Exemption::SpaceAdded);
@@ -114,9 +115,9 @@ impl<A: Application> World<A> {
     /// Returns the capacity that a host needs to replace its rows with `new_rows` bytes, by the manual's estimate.
     ///
     /// It ignores the node's own figures, so that added space does not hide an error in them.
-    fn estimated_capacity(&self, place: usize, new_rows: u64) -> Option<u64> {
-        let old_rows = self.row_bytes(place)?;
-        let device = &self.hosts[place].disk.database.device;
+    fn estimated_capacity(&self, index: usize, new_rows: u64) -> Option<u64> {
+        let old_rows = self.row_bytes(index)?;
+        let device = &self.hosts[index].disk.database.device;
         let overhead = device.used_bytes().saturating_sub(old_rows);
         let ballast =
             device.attach().files().open("state.reserve").and_then(|file| file.length()).unwrap_or(0);
@@ -125,8 +126,8 @@ impl<A: Application> World<A> {
     }
 
     /// Measures the rows of a host's database. Returns `None` if they are incomplete, or a read would meet a fault.
-    fn row_bytes(&self, place: usize) -> Option<u64> {
-        let host = &self.hosts[place];
+    fn row_bytes(&self, index: usize) -> Option<u64> {
+        let host = &self.hosts[index];
         if host.disk.database.device.disk_faults().is_unreadable {
             return None;
         }
@@ -139,12 +140,10 @@ impl<A: Application> World<A> {
         let mut disk = DatabaseDisk::default();
         let mut memory = A::Memory::default();
         let Ok(mut machine) = disk.open(&self.app, 1) else { return DatabaseImage::default() };
-        let choices = self.choices.stream(Draw::Fault, fault_key(window.id));
-        let stride = *pick(choices, &[1, 1000]);
+        let rng = self.choices.stream(Draw::Fault, fault_key(window.id));
+        let stride = *pick(rng, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
-            if let Call::Command(command) =
-                self.app.call(&mut memory, Ticket { client: 1, operation }, choices)
-            {
+            if let Call::Command(command) = self.app.call(&mut memory, Ticket { client: 1, operation }, rng) {
                 machine.apply_in(&Context::new(LogIndex::new(operation * stride), FEATURE_LEVEL), &command);
             }
         }
@@ -154,7 +153,7 @@ impl<A: Application> World<A> {
     }
 
     /// Checks that a fault explains an error of a node's database. An operator deletes one of another cluster.
-    pub(super) fn database_has_failed(&mut self, node: u64, error: &str) {
+    pub(super) fn on_database_failure(&mut self, node: u64, error: &str) {
         let database = &self.host(node).disk.database;
         if database.may_be_foreign && error.contains("another cluster") {
             self.host(node).disk.database.replace(DatabaseImage::default());

@@ -8,11 +8,11 @@ use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::primitives::to_usize;
 
 use super::event::Event;
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::identities::owner;
-use crate::cluster::world::listing::Listing;
+use crate::cluster::world::inventory::Inventory;
 use crate::kit::faults::{Fault, FaultKind};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
@@ -23,14 +23,14 @@ const SCRUB_RATE: u64 = 128 * 1024 * 1024;
 
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
-    pub(super) fn decay(&mut self, fault: usize) {
-        let id = self.scenario.faults[fault].id;
-        let ends = self.scenario.faults[fault].ends;
+    pub(super) fn decay(&mut self, fault_index: usize) {
+        let id = self.scenario.faults[fault_index].id;
+        let ends = self.scenario.faults[fault_index].ends;
         if self.now >= ends * MILLISECOND {
             return;
         }
         let random = self.choices.stream(Draw::Fault, id);
-        self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
+        self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { fault_index });
         let node = random.between(1, self.scenario.shape.nodes + 1);
         let pick = random.draw();
         let restarts = random.chance(1, 4);
@@ -38,7 +38,7 @@ impl<A: Application> World<A> {
         if pick % 16 == 1 {
             return self.damage_snapshot(node, id);
         }
-        if self.host(node).process.is_none() || !self.damage(node, pick) {
+        if self.host(node).process.is_none() || !self.damage_batch(node, pick) {
             return;
         }
         self.effects.count(id, FaultKind::Decay);
@@ -68,26 +68,27 @@ impl<A: Application> World<A> {
     }
 
     /// Damages the snapshot of a running node, whatever has become of those of the others.
-    fn damage_snapshot(&mut self, node: u64, fault: u64) {
-        let pick = to_usize(self.choices.stream(Draw::Fault, fault).below(1 << 30));
+    fn damage_snapshot(&mut self, node: u64, fault_id: u64) {
+        let pick = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
         if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(pick) {
-            self.effects.count(fault, FaultKind::Decay);
+            self.effects.count(fault_id, FaultKind::Decay);
             self.checkers.has_decayed(self.roster.id(node));
         }
     }
 
     /// Damages the batch that `pick` chooses, or the header of its write, unless too few intact copies would be left.
-    fn damage(&mut self, node: u64, pick: u64) -> bool {
-        let own = self.host(node).disk.listing().map(Listing::intact).unwrap_or_default();
-        let place_of_batch = usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own.len()));
-        let Some(batch) = place_of_batch.and_then(|place| own.iter().nth(place)) else { return false };
+    fn damage_batch(&mut self, node: u64, pick: u64) -> bool {
+        let own_intact = self.host(node).disk.inventory().map(Inventory::intact).unwrap_or_default();
+        let batch_index =
+            usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own_intact.len()));
+        let Some(batch) = batch_index.and_then(|index| own_intact.iter().nth(index)) else { return false };
         let owner = owner(self.identity(node));
-        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != place(node));
-        let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.listing()?.intact())).collect();
+        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != index_of(node));
+        let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.inventory()?.intact())).collect();
         let copies = self.copies_to_keep();
-        self.host(node).disk.catch_up();
+        self.host(node).disk.run_deferred_write();
         let Some(disk) = self.host(node).disk.stored() else { return false };
-        let Some(decay) = disk.aim(&owner, *batch, pick.is_multiple_of(8)) else { return false };
+        let Some(decay) = disk.plan_decay(&owner, *batch, pick.is_multiple_of(8)) else { return false };
         let has_copies = |batch| intact.iter().filter(|all| all.contains(batch)).count() >= copies;
         let may_decay = decay.lost.iter().all(has_copies);
         if may_decay {
@@ -105,7 +106,7 @@ impl<A: Application> World<A> {
     }
 
     /// Raises the rate of the scrub of a node that has started, if records decay in this run.
-    pub(super) fn hasten_scrub(&mut self, node: u64) {
+    pub(super) fn speed_up_scrub(&mut self, node: u64) {
         if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
             let request = Request::scrub_rate(SCRUB_RATE);
             self.feed(node, Input::Request { id: RequestId::default(), from: Caller::Operator, request });
@@ -121,7 +122,7 @@ impl<A: Application> World<A> {
         }
         let owner = owner(self.identity(node));
         self.host(node).disk.end_upkeep(&owner, task, result);
-        for task in self.last_copies(node) {
+        for task in self.last_copy_repairs(node) {
             let disk = &mut self.host(node).disk;
             let restored = disk.restore_batches(&task);
             disk.end_upkeep(&owner, &task, &restored);
@@ -131,18 +132,18 @@ impl<A: Application> World<A> {
     /// Returns the tasks that undo the decay of batches which no host has intact any more.
     ///
     /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
-    fn last_copies(&self, node: u64) -> Vec<Upkeep> {
-        let Some(own) = self.hosts[place(node)].disk.listing() else { return Vec::new() };
-        if !own.has_decayed() {
+    fn last_copy_repairs(&self, node: u64) -> Vec<Upkeep> {
+        let Some(inventory) = self.hosts[index_of(node)].disk.inventory() else { return Vec::new() };
+        if !inventory.has_decayed() {
             return Vec::new();
         }
         let intact: BTreeSet<_> =
-            self.hosts.iter().filter_map(|host| host.disk.listing()).flat_map(Listing::intact).collect();
+            self.hosts.iter().filter_map(|host| host.disk.inventory()).flat_map(Inventory::intact).collect();
         let restore = |(partition, first): (PartitionId, Offset)| {
-            let original = own.originals.get(&(partition, first))?;
+            let original = inventory.originals.get(&(partition, first))?;
             Some(Upkeep::Repair { partition, batches: vec![original.clone()] })
         };
-        own.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
+        inventory.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
     }
 
     /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
@@ -154,16 +155,17 @@ impl<A: Application> World<A> {
                 "the snapshot of node {node} is still damaged, so it could not start again"
             ));
         }
-        let listings: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.listing()?))).collect();
-        let mut damaged =
-            listings.iter().filter(|(id, own)| own.has_decayed() && !self.checkers.suspects(*id));
-        let (node, own) = damaged.find(|(_, own)| {
-            let intact: BTreeSet<_> = listings.iter().flat_map(|(_, other)| other.intact()).collect();
-            own.lost().all(|batch| intact.contains(&batch))
+        let inventories: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.inventory()?))).collect();
+        let mut damaged = inventories
+            .iter()
+            .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.suspects(*id));
+        let (node, inventory) = damaged.find(|(_, inventory)| {
+            let intact: BTreeSet<_> = inventories.iter().flat_map(|(_, other)| other.intact()).collect();
+            inventory.lost().all(|batch| intact.contains(&batch))
         })?;
         Some(format!(
             "the store of node {node} is still damaged, and has lost {:?}",
-            Vec::from_iter(own.lost())
+            Vec::from_iter(inventory.lost())
         ))
     }
 }

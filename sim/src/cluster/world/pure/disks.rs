@@ -26,7 +26,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::reachable;
 
 /// Longest time that a snapshot takes, in microseconds.
-const SLOW_SNAPSHOT: u64 = 1_500_000;
+const SLOW_SNAPSHOT_MICROS_MAX: u64 = 1_500_000;
 
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
@@ -38,7 +38,7 @@ impl<A: Application> World<A> {
                 self.save(node, &snapshot, |world| world.run_task(node, task))
             }
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
-                let at = self.now + self.draw_delay(node, false);
+                let at = self.now + self.random_disk_delay(node, false);
                 self.queue.push(at, Event::Read { node, process, task });
             }
             Some(_) => {
@@ -75,17 +75,17 @@ impl<A: Application> World<A> {
         if let Some(Output::SaveSnapshot(snapshot)) = output {
             self.save(node, &snapshot, |_| job.run());
         } else if job.uses_state_machine() {
-            self.plan_execution(node, job);
+            self.schedule_execution(node, job);
         } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
             self.finish_later(node, job.run());
         } else {
-            self.tell_result_later(node, job.run());
+            self.deliver_job_result_later(node, job.run());
         }
     }
 
     /// Runs a task other than a write.
     pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
-        let before = self.note_faults_of_write(node);
+        let before = self.record_write_faults(node);
         if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
             reachable!(self.marks, OnlyDeletions);
         }
@@ -100,24 +100,24 @@ impl<A: Application> World<A> {
     pub(super) fn write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
         let shape = &self.scenario.shape;
         let stream = self.choices.stream(Draw::Disk, node);
-        let (least, most) = shape.write_micros;
-        let mut micros = stream.between(least, most);
+        let (micros_min, micros_max) = shape.write_micros;
+        let mut micros = stream.between(micros_min, micros_max);
         if stream.chance(1, shape.slow_write_in) {
             micros += stream.below(shape.slow_write * 1000);
         }
-        let is_late = stream.chance(1, 4);
-        let place = super::place(node);
-        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[place].slow {
+        let is_deferred = stream.chance(1, 4);
+        let index = super::index_of(node);
+        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[index].slow_sync {
             let window = &self.scenario.faults[fault_index];
             micros += self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * 1000);
             self.effects.count(window.id, FaultKind::SlowSync);
         }
         let done = self.delay_write(node, self.now + micros * MICROSECOND);
-        let host = &mut self.hosts[place];
+        let host = &mut self.hosts[index];
         let id = batch.id;
         let process = host.started;
         // A power loss that waits for this write is to hit in the middle of it.
-        let is_late = is_late && host.pending_crash.is_none();
+        let is_deferred = is_deferred && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
         host.faults_at_write = before;
         host.wrote_at = host.clock.local(self.now);
@@ -130,26 +130,26 @@ impl<A: Application> World<A> {
             host.segments_per_snapshot = host.segments_per_snapshot.max(used);
         }
         if let Some(task) = task {
-            host.disk.submit(task, is_late);
+            host.disk.submit(task, is_deferred);
         } else if let Some(process) = &mut host.process {
             process.is_writing = true;
         }
-        self.note_misdirection(node, before);
+        self.detect_misdirection(node, before);
         self.queue.push(done, Event::WriteDone { node, process, id });
         let is_due = |fault: &usize| {
             let kind = self.scenario.faults[*fault].fault.kind();
-            kind != FaultKind::Restart || self.hosts[place].disk.is_renaming()
+            kind != FaultKind::Restart || self.hosts[index].disk.is_renaming()
         };
-        if let Some(fault) = self.hosts[place].pending_crash.filter(is_due) {
+        if let Some(fault) = self.hosts[index].pending_crash.filter(is_due) {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
-            self.queue.push(at, Event::Cut { place: fault });
+            self.queue.push(at, Event::Cut { fault_index: fault });
         }
     }
 
     /// Returns whether the write in progress has had no result for the 30 s that a node allows, by its clock.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
-        let host = &self.hosts[super::place(node)];
+        let host = &self.hosts[super::index_of(node)];
         host.disk.is_busy() && host.wrote_at + Duration::from_secs(30) <= host.clock.local(self.now)
     }
 
@@ -163,9 +163,9 @@ impl<A: Application> World<A> {
         }
         self.checkers.saves(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
-        let before = self.note_faults_of_write(node);
+        let before = self.record_write_faults(node);
         let result = run(self);
-        self.note_misdirection(node, before);
+        self.detect_misdirection(node, before);
         if let Some(Input::SnapshotFailed { reason }) = result.observed() {
             self.explain_failure(node, before, reason);
         } else if result.observed() == Some(&Input::SnapshotSaved) {
@@ -177,7 +177,7 @@ impl<A: Application> World<A> {
     /// Returns the faults that a disk has had since its write in progress was submitted, and records them for that write.
     ///
     /// Call it before each operation of the disk, because the operation may run a deferred write first.
-    fn note_faults_of_write(&mut self, node: u64) -> DiskFaults {
+    fn record_write_faults(&mut self, node: u64) -> DiskFaults {
         let host = self.host(node);
         let faults = host.faults_at_write.or(host.disk.disk_faults());
         if host.disk.is_busy() {
@@ -189,19 +189,19 @@ impl<A: Application> World<A> {
     pub(super) fn finish_later(&mut self, node: u64, input: impl Into<Arrival>) {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
-        let at = self.now + self.draw_delay(node, is_snapshot);
+        let at = self.now + self.random_disk_delay(node, is_snapshot);
         let process = self.host(node).started;
         self.queue.push(at, Event::Input { node, process, input });
     }
 
     /// Draws the duration of an operation other than a write, in nanoseconds.
-    fn draw_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
-        let (least, most) = self.scenario.shape.write_micros;
+    fn random_disk_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
+        let (micros_min, micros_max) = self.scenario.shape.write_micros;
         let stream = self.choices.stream(Draw::Snapshot, node);
-        let mut micros = stream.between(least, most);
+        let mut micros = stream.between(micros_min, micros_max);
         if is_snapshot && stream.chance(1, 4) {
             // A large state takes long. Meanwhile the cluster may have another leader.
-            micros += stream.below(SLOW_SNAPSHOT);
+            micros += stream.below(SLOW_SNAPSHOT_MICROS_MAX);
         }
         micros * MICROSECOND
     }
@@ -209,7 +209,7 @@ impl<A: Application> World<A> {
     /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
     /// changed before the result arrives. That is a fault, which a healthy node in liveness mode does not have. It does not
     /// begin after the deadline of the run, which would not wait for its end.
-    pub(super) fn tell_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
+    pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
         let now = self.now / MILLISECOND;
         let may_be_slow = !shape.is_on_trial_at(now) && now < shape.ends;
@@ -221,7 +221,7 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + delay, Event::Input { node, process, input: result.into() });
     }
 
-    pub(super) fn input_arrives(&mut self, node: u64, input: Arrival) {
+    pub(super) fn on_input(&mut self, node: u64, input: Arrival) {
         if input.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
@@ -235,21 +235,21 @@ impl<A: Application> World<A> {
     }
 
     /// Records that a write was misdirected: the fault was set before the write and is cleared after it.
-    pub(super) fn note_misdirection(&mut self, node: u64, before: DiskFaults) {
+    pub(super) fn detect_misdirection(&mut self, node: u64, before: DiskFaults) {
         if before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none() {
             self.checkers.suspect(self.roster.id(node));
             self.count_effect(node, FaultKind::Misdirection);
         }
     }
 
-    pub(super) fn write_is_done(&mut self, node: u64, id: WriteId) {
+    pub(super) fn on_write_done(&mut self, node: u64, id: WriteId) {
         let host = self.host(node);
         let before = core::mem::take(&mut host.faults_at_write).or(host.disk.disk_faults());
         if let Some(process) = &mut host.process {
             process.is_writing = false;
         }
         let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
-        self.note_misdirection(node, before);
+        self.detect_misdirection(node, before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.explain_failure(node, before, reason);
         }
@@ -265,12 +265,12 @@ impl<A: Application> World<A> {
         }
         for host in 1..=shape.nodes {
             let id = self.roster.id(host);
-            let state = &mut self.hosts[super::place(host)];
+            let state = &mut self.hosts[super::index_of(host)];
             if state.node().is_none() || state.disk.is_busy() {
                 continue;
             }
-            state.disk.finish_tidying();
-            let Ok(durable) = state.disk.look(&owner(id)) else { continue };
+            state.disk.finish_compaction();
+            let Ok(durable) = state.disk.read_copy(&owner(id)) else { continue };
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
             let files = state.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
@@ -303,9 +303,9 @@ impl<A: Application> World<A> {
         } else if before.is_unreadable {
             self.count_effect(node, FaultKind::ReadErrors);
         } else if before.fails_next_sync {
-            self.host(node).is_exposed = true;
+            self.host(node).may_have_unsynced_data = true;
             self.count_effect(node, FaultKind::FailedSync);
-        } else if self.host(node).disk.has_lacked_room() {
+        } else if self.host(node).disk.has_run_out_of_space() {
             self.count_effect(node, FaultKind::DiskFills);
         } else if !self.checkers.suspects(self.roster.id(node)) {
             let what = format!("node {node} halts: a write failed on a sound disk: {reason}");

@@ -16,7 +16,7 @@ pub(super) const FIRST_CLIENT: u64 = 2000;
 /// Number of the host of all clients, in the path of a link.
 pub(super) const CLIENT_HOST: u64 = 0;
 
-/// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
+/// An event in the queue. `node` is the number of a host, and `fault_index` the index of a fault in the plan.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A message arrives at a host.
@@ -38,7 +38,7 @@ pub(super) enum Event {
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip request arrives.
-    Asked { node: u64, asker: Requester, question: Question },
+    Asked { node: u64, requester: Requester, question: Question },
     /// A node reads its wall clock.
     Wall { node: u64, process: u64 },
     /// The timer of a node fires. Its deadline may have passed.
@@ -52,17 +52,17 @@ pub(super) enum Event {
     /// The process of a node starts.
     Start { node: u64 },
     /// A fault of the plan begins or ends.
-    Switch { place: usize, begins: bool },
+    Switch { fault_index: usize, begins: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
-    Copy { place: usize },
+    Copy { fault_index: usize },
     /// A fault cuts the power of a node, unless that has happened already.
-    Cut { place: usize },
+    Cut { fault_index: usize },
     /// The power of a node fails soon after it has restarted from a failure.
     Outage { node: u64, process: u64 },
     /// A faulty member sends a forged message.
-    Forge { place: usize },
+    Forge { fault_index: usize },
     /// An operator carries out a step of an operation on the whole cluster.
-    Operation { place: usize },
+    Operation { fault_index: usize },
     /// The programs take a turn.
     Programs,
     /// A node is restarted with another version.
@@ -127,7 +127,7 @@ pub(super) struct Requester {
 pub(super) struct Envelope {
     pub(super) sender: u64,
     pub(super) receiver: u64,
-    pub(super) stamp: Option<Lineage>,
+    pub(super) lineage: Option<Lineage>,
 }
 
 /// One attempt of a client to carry out a request.

@@ -6,7 +6,7 @@ use crate::cluster::app::Application;
 use crate::cluster::world::flights::Flights;
 
 /// Key of the random stream for the delays between two replays.
-const PAUSES: u64 = 99;
+const DELAY_KEY: u64 = 99;
 
 impl<A: Application> World<A> {
     /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
@@ -15,9 +15,9 @@ impl<A: Application> World<A> {
         self.write_nodes_down();
         let flights = Flights::of(self.seed);
         for tape in self.take_tapes(|| flights.ring()) {
-            flights.judge(tape, &mut self.checkers, &mut self.marks);
+            flights.check(tape, &mut self.checkers, &mut self.marks);
         }
-        let pause = self.pause(PAUSES, 100, 1000);
-        self.queue.push(self.now + pause, Event::Flights);
+        let delay = self.random_delay(DELAY_KEY, 100, 1000);
+        self.queue.push(self.now + delay, Event::Flights);
     }
 }

@@ -22,12 +22,12 @@ use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
 /// Node ID that no member has.
-const STRANGER: u64 = 99;
+const UNKNOWN_NODE: u64 = 99;
 
 /// State of the victim that the forged messages are built from.
 struct Victim {
     id: NodeId,
-    standing: SoftState,
+    soft_state: SoftState,
     indexes: Indexes,
     /// A node other than the sender and the victim.
     third: NodeId,
@@ -65,43 +65,43 @@ impl Intake {
 
 impl<A: Application> World<A> {
     /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
-    pub(super) fn forge(&mut self, place: usize) {
-        let window = self.scenario.faults[place].clone();
+    pub(super) fn forge(&mut self, fault_index: usize) {
+        let window = self.scenario.faults[fault_index].clone();
         let Fault::Forgery { node: forger } = window.fault else { return };
         if self.now >= window.ends * MILLISECOND {
             return;
         }
-        let mut choices = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
-        let victim = choices.between(1, self.scenario.shape.nodes + 1);
-        let pause = choices.between(2, 20);
-        let is_deaf = self.host(victim).node().is_some_and(|node| node.lacks_state());
-        if is_deaf {
+        let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
+        let victim = rng.between(1, self.scenario.shape.nodes + 1);
+        let delay = rng.between(2, 20);
+        let lacks_state = self.host(victim).node().is_some_and(|node| node.lacks_state());
+        if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && self.host(victim).waiting.is_none() {
-            let before = self.refused_and_stalled(victim);
+            let before = self.drop_counts(victim);
             let intake = self.intake(victim);
             let raft_before = self.raft_state(victim);
-            let told = self.lie(forger, victim, &mut choices);
-            let after = self.refused_and_stalled(victim);
+            let sent = self.send_forged_message(forger, victim, &mut rng);
+            let after = self.drop_counts(victim);
             if after.refused > before.refused {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
                 self.checkers.count(Rule::Lies);
-            } else if let Some(lie) = told {
+            } else if let Some(forged) = sent {
                 let is_dropped_silently =
-                    intake.may_drop(&lie.body) && self.raft_state(victim) == raft_before;
+                    intake.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
                 if after != before || is_dropped_silently {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
                     self.checkers.broken(
                         Rule::Lies,
-                        format!("node {victim} accepts a forged message of node {forger}: {lie:?}"),
+                        format!("node {victim} accepts a forged message of node {forger}: {forged:?}"),
                     );
                 }
             }
         }
-        *self.choices.stream(Draw::Fault, fault_key(window.id)) = choices;
-        self.queue.push(self.now + pause * MILLISECOND, Event::Forge { place });
+        *self.choices.stream(Draw::Fault, fault_key(window.id)) = rng;
+        self.queue.push(self.now + delay * MILLISECOND, Event::Forge { fault_index });
     }
 
     fn intake(&mut self, node: u64) -> Intake {
@@ -126,7 +126,7 @@ impl<A: Application> World<A> {
         Some((process.standing()?.term, log.commit, log.last))
     }
 
-    fn refused_and_stalled(&mut self, node: u64) -> DropCounts {
+    fn drop_counts(&mut self, node: u64) -> DropCounts {
         let Some(node) = self.host(node).node() else { return DropCounts::default() };
         let stats = node.status().stats;
         DropCounts { refused: stats.refused.values().sum(), stalled: stats.stalled }
@@ -134,68 +134,71 @@ impl<A: Application> World<A> {
 
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
     /// state.
-    fn lie(&mut self, forger: u64, victim: u64, choices: &mut Stream) -> Option<Message> {
+    fn send_forged_message(&mut self, forger: u64, victim: u64, rng: &mut Stream) -> Option<Message> {
         let nodes = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
-        let standing = process.standing()?;
+        let soft_state = process.standing()?;
         let indexes = process.indexes()?;
-        let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
+        let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
         let from = node_id(self.roster.id(forger));
         let id = node_id(self.roster.id(victim));
         let third = node_id(self.roster.id(third));
-        let (from, message) = invent(from, &Victim { id, standing, indexes, third }, choices);
-        let told = message.clone();
+        let (from, message) = random_forgery(from, &Victim { id, soft_state, indexes, third }, rng);
+        let sent = message.clone();
         self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
-        Some(told)
+        Some(sent)
     }
 }
 
 /// Builds a random forged message. Returns it with the node ID that it claims to come from.
-fn invent(forger: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Message) {
+fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId, Message) {
     let to = victim.id;
-    let term = victim.standing.term;
+    let term = victim.soft_state.term;
     let later = Term::new(term.value() + 1);
-    let say = |term: Term, body: Body| Message { to, term, body };
+    let message_in = |term: Term, body: Body| Message { to, term, body };
     let granted = Verdict { granted: true, commit: Position::default() };
-    let leads = victim.standing.role == Role::Leader;
-    let message = match choices.below(18) {
+    let is_leader = victim.soft_state.role == Role::Leader;
+    let message = match rng.below(18) {
         0 => Message { to: victim.third, term, body: Body::VoteResponse(granted) },
-        1 => return (node_id(STRANGER), say(later, Body::VoteResponse(granted))),
-        2 => return (to, say(later, heartbeat(0))),
-        3 => say(Term::new(0), append(Position::default(), vec![])),
-        4 => say(Term::new(u64::MAX - choices.below(3)), heartbeat(0)),
-        5 => say(later, append(Position::default(), vec![entry(1, later), entry(3, later)])),
-        6 => say(later, append(at(victim.indexes.last, term), falling(victim.indexes.last, later))),
-        7 => say(later, append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, later)])),
+        1 => return (node_id(UNKNOWN_NODE), message_in(later, Body::VoteResponse(granted))),
+        2 => return (to, message_in(later, heartbeat(0))),
+        3 => message_in(Term::new(0), append(Position::default(), vec![])),
+        4 => message_in(Term::new(u64::MAX - rng.below(3)), heartbeat(0)),
+        5 => message_in(later, append(Position::default(), vec![entry(1, later), entry(3, later)])),
+        6 => message_in(
+            later,
+            append(at(victim.indexes.last, term), entries_with_falling_terms(victim.indexes.last, later)),
+        ),
+        7 => message_in(later, append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, later)])),
         8 => {
-            let beyond = LogIndex::new(victim.indexes.last.value() + 1 + choices.below(9));
-            say(later, append(at(beyond, Term::new(0)), vec![]))
+            let beyond = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
+            message_in(later, append(at(beyond, Term::new(0)), vec![]))
         }
-        9 => say(later, contradiction(victim, later)),
-        10 => say(later, heartbeat(victim.indexes.last.value() + 1 + choices.below(5))),
-        11 if leads => {
-            let index = LogIndex::new(victim.indexes.last.value() + 1 + choices.below(5));
-            say(term, Body::AppendAccepted { index, commit: index })
+        9 => message_in(later, contradiction(victim, later)),
+        10 => message_in(later, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
+        11 if is_leader => {
+            let index = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(5));
+            message_in(term, Body::AppendAccepted { index, commit: index })
         }
-        12 if leads => {
+        12 if is_leader => {
             let hint = at(LogIndex::new(victim.indexes.last.value() + 9), term);
             let index = LogIndex::new(victim.indexes.last.value() + 9);
-            say(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
+            message_in(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
         }
-        13 if leads => say(term, heartbeat(0)),
-        14 if victim.standing.leader != Some(forger) => say(term, Body::TimeoutNow),
-        15 if !leads && victim.indexes.persisted < victim.indexes.last => {
-            say(term, Body::VoteResponse(granted))
+        13 if is_leader => message_in(term, heartbeat(0)),
+        14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
+        15 if !is_leader && victim.indexes.persisted < victim.indexes.last => {
+            message_in(term, Body::VoteResponse(granted))
         }
         16 => {
             let commit = LogIndex::default();
             let context = bytes::Bytes::from_static(b"a read");
-            say(later, Body::Heartbeat { commit, context })
+            message_in(later, Body::Heartbeat { commit, context })
         }
         _ => {
             let last = at(victim.indexes.last, Term::new(0));
             let ballot = Ballot { last, commit: Position::default(), transfer: false };
-            say(later, Body::Vote(ballot))
+            message_in(later, Body::Vote(ballot))
         }
     };
     (forger, message)
@@ -218,7 +221,7 @@ fn append(previous: Position, entries: Vec<Entry>) -> Body {
 }
 
 /// Returns two entries that follow the log but have decreasing terms.
-fn falling(last: LogIndex, term: Term) -> Vec<Entry> {
+fn entries_with_falling_terms(last: LogIndex, term: Term) -> Vec<Entry> {
     let earlier = Term::new(term.value() - 1);
     vec![entry(last.value() + 1, term), entry(last.value() + 2, earlier)]
 }

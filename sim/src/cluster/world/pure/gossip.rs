@@ -24,7 +24,7 @@ use crate::reachable;
 /// Interval at which a node reads its wall clock, in nanoseconds.
 const WALL_INTERVAL: u64 = 10_000 * MILLISECOND;
 /// Timeout of a request, in nanoseconds.
-const PATIENCE: u64 = 5000 * MILLISECOND;
+const REQUEST_TIMEOUT: u64 = 5000 * MILLISECOND;
 /// Time that a name lookup or a refused connection takes, in microseconds.
 const LOCAL_DELAY_MICROS: u64 = 1000;
 
@@ -33,8 +33,8 @@ impl<A: Application> World<A> {
     pub(super) fn update_wall_clock(&mut self, node: u64, process: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
-        let is_of_use = shape.gossip_period > 0 || shape.beat_interval > 0;
-        if !is_of_use || !self.host(node).runs(process) {
+        let needs_wall_clock = shape.gossip_period > 0 || shape.beat_interval > 0;
+        if !needs_wall_clock || !self.host(node).runs(process) {
             return;
         }
         self.queue.push(now + WALL_INTERVAL, Event::Wall { node, process });
@@ -49,13 +49,13 @@ impl<A: Application> World<A> {
     }
 
     /// Sets the error of a node's wall clock, and lets the node read the clock.
-    pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault: u64) {
+    pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault_id: u64) {
         self.host(node).wall_ahead = ahead;
         self.checkers.misled(self.roster.id(node));
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
             let process = host.started;
-            self.effects.count(fault, FaultKind::WallClock);
+            self.effects.count(fault_id, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
             self.dispatch(Event::Input { node, process, input: input.into() });
         }
@@ -65,14 +65,19 @@ impl<A: Application> World<A> {
     pub(super) fn gossip(&mut self, node: u64, output: swim::Output) {
         match output {
             swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
-            swim::Output::Ask { call, to, question } => self.ask(node, call, to, question),
+            swim::Output::Ask { call, to, question } => self.send_gossip_request(node, call, to, question),
             swim::Output::Answer { call, answer } => {
                 let Some(process) = &mut self.host(node).process else { return };
-                let Some(asker) = process.asked.remove(&call) else { return };
-                let Some(delay) = self.gossip_fate(node, asker.node, 0).first().copied() else { return };
-                let input =
-                    swim::Input::Answered { call: asker.call, from: node_id(self.identity(node)), answer };
-                self.tell_later(delay, asker.node, asker.process, input);
+                let Some(requester) = process.gossip_requests.remove(&call) else { return };
+                let Some(delay) = self.gossip_delays(node, requester.node, 0).first().copied() else {
+                    return;
+                };
+                let input = swim::Input::Answered {
+                    call: requester.call,
+                    from: node_id(self.identity(node)),
+                    answer,
+                };
+                self.schedule_gossip_input(delay, requester.node, requester.process, input);
             }
             swim::Output::Resolve(name) => self.resolve(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
@@ -84,19 +89,25 @@ impl<A: Application> World<A> {
             self.checkers.broken(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
         let Some(to) = node_of(to.address) else { return };
-        for delay in self.gossip_fate(from, to, bytes.len()) {
+        for delay in self.gossip_delays(from, to, bytes.len()) {
             let at = self.now + delay * MICROSECOND;
             self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
         }
     }
 
-    fn ask(&mut self, node: u64, call: CallId, to: Target, question: Question) {
+    fn send_gossip_request(&mut self, node: u64, call: CallId, to: Target, question: Question) {
         let process = self.host(node).started;
-        self.tell_later(PATIENCE / MICROSECOND, node, process, swim::Input::Unanswered { call });
+        self.schedule_gossip_input(
+            REQUEST_TIMEOUT / MICROSECOND,
+            node,
+            process,
+            swim::Input::Unanswered { call },
+        );
         let Some(to) = node_of(to.address) else { return };
-        let Some(delay) = self.gossip_fate(node, to, 0).first().copied() else { return };
+        let Some(delay) = self.gossip_delays(node, to, 0).first().copied() else { return };
         let at = self.now + delay * MICROSECOND;
-        self.queue.push(at, Event::Asked { node: to, asker: Requester { node, process, call }, question });
+        self.queue
+            .push(at, Event::Asked { node: to, requester: Requester { node, process, call }, question });
     }
 
     fn resolve(&mut self, node: u64, name: PeerName) {
@@ -109,17 +120,22 @@ impl<A: Application> World<A> {
             let named = Address::of(&name).node;
             vec![if is_debian && named == node { LOOPBACK } else { address(named) }]
         };
-        self.tell_later(LOCAL_DELAY_MICROS, node, process, swim::Input::Resolved { name, addresses });
+        self.schedule_gossip_input(
+            LOCAL_DELAY_MICROS,
+            node,
+            process,
+            swim::Input::Resolved { name, addresses },
+        );
     }
 
-    fn tell_later(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
+    fn schedule_gossip_input(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
         let at = self.now + micros * MICROSECOND;
         self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input).into() });
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream
     /// passes the length 0, because QUIC splits it into packets that fit the path.
-    fn gossip_fate(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
+    fn gossip_delays(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
         if self.blocks_gossip(from, to) {
             return Vec::new();
         }
@@ -136,18 +152,18 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn datagram_arrives(&mut self, from: u64, to: u64, bytes: Vec<u8>) {
+    pub(super) fn on_datagram(&mut self, from: u64, to: u64, bytes: Vec<u8>) {
         let input = swim::Input::Datagram { from: node_id(self.identity(from)), via: address(from), bytes };
         self.deliver(to, Input::Gossip(input));
     }
 
-    pub(super) fn question_arrives(&mut self, node: u64, asker: Requester, question: Question) {
+    pub(super) fn on_gossip_request(&mut self, node: u64, requester: Requester, question: Question) {
         let Some(process) = &mut self.host(node).process else {
-            let input = swim::Input::Unanswered { call: asker.call };
-            return self.tell_later(LOCAL_DELAY_MICROS, asker.node, asker.process, input);
+            let input = swim::Input::Unanswered { call: requester.call };
+            return self.schedule_gossip_input(LOCAL_DELAY_MICROS, requester.node, requester.process, input);
         };
-        let call = process.owe(asker);
-        let input = swim::Input::Asked { call, from: node_id(self.identity(asker.node)), question };
+        let call = process.admit_gossip_request(requester);
+        let input = swim::Input::Asked { call, from: node_id(self.identity(requester.node)), question };
         self.deliver(node, Input::Gossip(input));
     }
 }

@@ -42,25 +42,25 @@ pub(super) struct Host<M> {
     /// Whether a fault pauses the process.
     pub(super) is_paused: bool,
     /// End of the work of the last step, in the world's time.
-    pub(super) works_until: u64,
+    pub(super) busy_until: u64,
     /// Time of the last check of all its partitions, in the world's time.
-    pub(super) looked_at: u64,
+    pub(super) partitions_checked_at: u64,
     /// Whether an output since then concerns its partitions.
-    pub(super) has_news: bool,
+    pub(super) has_partition_output: bool,
     /// Time of the last check of the node.
-    pub(super) judged_at: u64,
+    pub(super) checked_at: u64,
     /// Index in the plan of the fault that cuts the power at the next write.
     pub(super) pending_crash: Option<usize>,
     /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
     /// soon after the next start.
-    pub(super) is_exposed: bool,
+    pub(super) may_have_unsynced_data: bool,
     /// Disk faults that were active when the write in progress began.
     pub(super) faults_at_write: DiskFaults,
     /// Whether a write of this process has failed.
     pub(super) has_failed: bool,
-    pub(super) slow: Option<SlowSync>,
+    pub(super) slow_sync: Option<SlowSync>,
     /// Index of the fault that makes the clock drift.
-    pub(super) drifting: Option<usize>,
+    pub(super) clock_drift: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) images: SortedMap<usize, Image>,
     /// The segment in which the log was last compacted.
@@ -99,16 +99,16 @@ impl<M: StateMachine> Host<M> {
             is_batching: false,
             waiting: None,
             is_paused: false,
-            works_until: 0,
-            looked_at: 0,
-            has_news: false,
-            judged_at: 0,
+            busy_until: 0,
+            partitions_checked_at: 0,
+            has_partition_output: false,
+            checked_at: 0,
             pending_crash: None,
-            is_exposed: false,
+            may_have_unsynced_data: false,
             faults_at_write: DiskFaults::default(),
             has_failed: false,
-            slow: None,
-            drifting: None,
+            slow_sync: None,
+            clock_drift: None,
             images: SortedMap::new(),
             compacted_in: 0,
             segments_per_snapshot: 0,

@@ -16,7 +16,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::cluster::world::identities::owner;
-use crate::cluster::world::listing::has_forgotten;
+use crate::cluster::world::inventory::starts_after_quarantine;
 use crate::cluster::world::names::Address;
 use crate::cluster::world::roster::process_key;
 use crate::cluster::world::stored::InterruptedWrite;
@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
         let number = host.started;
         host.has_failed = false;
         host.faults_at_write = DiskFaults::default();
-        host.has_news = true;
+        host.has_partition_output = true;
         if let Some(release) = self.release_of(node) {
             return self.start_released(node, number, &release);
         }
@@ -67,7 +67,7 @@ impl<A: Application> World<A> {
         self.check_as_survivor(node, release, &durable);
         let machine = match self.new_machine(node, release) {
             Ok(machine) => machine,
-            Err(error) => return self.cannot_open_database(node, &error),
+            Err(error) => return self.on_database_open_error(node, &error),
         };
         let contents = Contents::of(&machine);
         let host = self.host(node);
@@ -77,7 +77,7 @@ impl<A: Application> World<A> {
         let knows_rules =
             |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
         let is_impostor = host.is_impostor;
-        let may_guess =
+        let may_predate_rules =
             is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
         let now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
@@ -94,40 +94,40 @@ impl<A: Application> World<A> {
                 }
                 self.host(node).process = Some(process);
                 self.host(node).disk.database.settle();
-                self.note_changes(node);
+                self.record_database_changes(node);
                 if !may_be_foreign && let Some(contents) = &contents {
                     self.checkers.found_database(&self.app, self.roster.id(node), contents);
                 }
                 self.update_machines();
-                self.may_run(node);
-                self.has_started(node, Vec::new());
+                self.check_not_superseded(node);
+                self.on_started(node, Vec::new());
             }
             // A snapshot from before the first rules shows only that the program cannot decode it.
-            Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
-            Err(error) => self.fails_to_start(node, error),
+            Err(StartError::Snapshot(_)) if may_predate_rules => self.keep_impostor_off(node),
+            Err(error) => self.on_start_error(node, error),
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only damage explains the others")]
-    fn fails_to_start(&mut self, node: u64, error: StartError) {
+    fn on_start_error(&mut self, node: u64, error: StartError) {
         match error {
-            StartError::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
-            StartError::OtherRules(error) => self.lacks_rules(node, &error),
+            StartError::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
+            StartError::OtherRules(error) => self.on_unsupported_rules(node, &error),
             error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_))
                 if self.is_on_disk =>
             {
-                self.cannot_open_database(node, &error.to_string());
+                self.on_database_open_error(node, &error.to_string());
             }
             StartError::Removed => self.roster.retire(node),
             StartError::Superseded(_) if self.roster.has_returned(node) => self.roster.retire(node),
             StartError::NoFoundingRecord if self.checkers.was_emptied(node) => self.roster.retire(node),
-            StartError::Outdated(_) => self.outdated(node),
-            error => self.refuses_to_start(node, &error.to_string()),
+            StartError::Outdated(_) => self.on_outdated(node),
+            error => self.on_start_refused(node, &error.to_string()),
         }
     }
 
-    fn cannot_open_database(&mut self, node: u64, error: &str) {
-        self.database_has_failed(node, error);
+    fn on_database_open_error(&mut self, node: u64, error: &str) {
+        self.on_database_failure(node, error);
         if self.host(node).disk.database.image().is_empty() {
             self.checkers.database_changed(self.roster.id(node));
         }
@@ -142,11 +142,11 @@ impl<A: Application> World<A> {
         let disk = &mut self.host(node).disk;
         let disk_faults = disk.disk_faults();
         let opened = disk.open(&owner);
-        self.note_misdirection(node, disk_faults);
+        self.detect_misdirection(node, disk_faults);
         let durable = match opened {
             Ok(durable) => durable,
             Err(error) => {
-                self.disk_refuses(node, disk_faults, &error.to_string());
+                self.on_disk_open_error(node, disk_faults, &error.to_string());
                 return None;
             }
         };
@@ -156,7 +156,7 @@ impl<A: Application> World<A> {
             self.checkers.exempt(Exemption::ClockAtFirstRecord);
         }
         let had_forgiven = self.checkers.has_forgiven();
-        if has_forgotten(&durable) {
+        if starts_after_quarantine(&durable) {
             self.checkers.starts_after_quarantine(id);
             reachable!(self.marks, StoreSetAside);
         } else {
@@ -169,7 +169,7 @@ impl<A: Application> World<A> {
     }
 
     /// Connects a process that has started, and carries out its first outputs. Only an earlier release needs its `peers`.
-    pub(super) fn has_started(&mut self, node: u64, peers: Vec<Address>) {
+    pub(super) fn on_started(&mut self, node: u64, peers: Vec<Address>) {
         let now = self.now;
         let number = self.host(node).started;
         self.marks.started(node);
@@ -181,10 +181,10 @@ impl<A: Application> World<A> {
         if self.is_released(node) {
             self.update_wall_clock(node, number);
         }
-        self.hasten_scrub(node);
+        self.speed_up_scrub(node);
         self.set_priority(node);
         self.drain(node);
-        self.expose(node);
+        self.maybe_schedule_outage(node);
     }
 
     fn set_priority(&mut self, node: u64) {
@@ -198,19 +198,19 @@ impl<A: Application> World<A> {
     /// Dials the peers of a node that has started. The peers that want a connection to the node dial it again.
     fn connect(&mut self, node: u64, peers: Vec<Address>) {
         for peer in peers {
-            self.plan_dial(node, peer);
+            self.schedule_dial(node, peer);
         }
         for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
             for address in self.host(peer).dials(node) {
-                self.plan_dial(peer, address);
+                self.schedule_dial(peer, address);
             }
         }
     }
 
     /// Handles a failure to open the disk. The node retries if a temporary fault explains the failure. Otherwise it
     /// stays out.
-    fn disk_refuses(&mut self, node: u64, disk_faults: DiskFaults, error: &str) {
-        let is_full = disk_faults.is_full || self.host(node).disk.has_lacked_room();
+    fn on_disk_open_error(&mut self, node: u64, disk_faults: DiskFaults, error: &str) {
+        let is_full = disk_faults.is_full || self.host(node).disk.has_run_out_of_space();
         if disk_faults.is_unreadable || is_full || disk_faults.fails_next_sync {
             if disk_faults.is_unreadable {
                 self.count_effect(node, FaultKind::ReadErrors);
@@ -221,10 +221,10 @@ impl<A: Application> World<A> {
             // A log that cannot be read is quarantined, whatever is wrong with it.
             self.checkers.broken(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
         }
-        self.refuses_to_start(node, error);
+        self.on_start_refused(node, error);
     }
 
-    pub(super) fn refuses_to_start(&mut self, node: u64, error: &str) {
+    pub(super) fn on_start_refused(&mut self, node: u64, error: &str) {
         let number = self.host(node).started;
         self.trace.record(self.now, &Record::Start { node, process: number, refused: Some(error) });
         self.roster.retire(node);
@@ -232,26 +232,26 @@ impl<A: Application> World<A> {
     }
 
     /// Records that the program of a node does not support the rules in force.
-    fn lacks_rules(&mut self, node: u64, error: &OtherRules) {
-        let went_back = self.roster.went_back(self.original(node), self.now / MILLISECOND);
-        self.checkers.lacks_rules(self.roster.id(node), went_back, &error.to_string());
+    fn on_unsupported_rules(&mut self, node: u64, error: &OtherRules) {
+        let was_downgraded = self.roster.was_downgraded(self.original(node), self.now / MILLISECOND);
+        self.checkers.lacks_rules(self.roster.id(node), was_downgraded, &error.to_string());
     }
 
     /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
-    fn rejects_impostor(&mut self, node: u64) {
+    fn keep_impostor_off(&mut self, node: u64) {
         self.host(node).is_off = true;
         self.count_effect(node, FaultKind::WrongProgram);
     }
 
     /// Schedules the start of a node after a random delay from a range of milliseconds.
-    pub(super) fn start_within(&mut self, node: u64, least: u64, most: u64) {
-        let delay = self.pause(node, least, most);
+    pub(super) fn start_within(&mut self, node: u64, millis_min: u64, millis_max: u64) {
+        let delay = self.random_delay(node, millis_min, millis_max);
         self.queue.push(self.now + delay, Event::Start { node });
     }
 
     /// Restarts a node that has halted, unless it was removed.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a restart is the remedy for all others")]
-    pub(super) fn has_halted(&mut self, node: u64, halt: &Halt) {
+    pub(super) fn on_halted(&mut self, node: u64, halt: &Halt) {
         self.end_process(node, Cut::Killed);
         match halt {
             Halt::Removed => self.roster.retire(node),
@@ -260,10 +260,10 @@ impl<A: Application> World<A> {
                 // A disk that has failed may not have recorded it. The node must then stop again.
                 self.host(node).is_superseded = !self.host(node).has_failed;
             }
-            Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
-            Halt::OtherRules(error) => self.lacks_rules(node, error),
-            Halt::DatabaseFailed { reason } => self.database_has_failed(node, reason),
-            Halt::StateMachineFailed(failure) => self.machine_has_failed(node, failure),
+            Halt::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
+            Halt::OtherRules(error) => self.on_unsupported_rules(node, error),
+            Halt::DatabaseFailed { reason } => self.on_database_failure(node, reason),
+            Halt::StateMachineFailed(failure) => self.on_machine_failure(node, failure),
             _ => {}
         }
         self.start_within(node, 100, 1000);
@@ -277,7 +277,7 @@ impl<A: Application> World<A> {
         host.pending_crash = None;
         let before = host.disk.disk_faults();
         let ended = host.disk.cut(cut, &mut random);
-        self.note_misdirection(node, before);
+        self.detect_misdirection(node, before);
         if core::mem::take(&mut self.host(node).disk.is_misused) {
             self.checkers
                 .broken(Rule::Invariant, format!("node {node} has changed its store after that had failed"));
@@ -311,11 +311,11 @@ impl<A: Application> World<A> {
         self.trace.draw(|picture| picture.ended(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);
-        host.works_until = 0;
+        host.busy_until = 0;
         let waiting = core::mem::replace(&mut host.waiting, host.is_paused.then(Vec::new));
         for event in waiting.into_iter().flatten() {
             if let Event::Request { attempt, .. } = event {
-                self.connection_breaks_soon(attempt);
+                self.break_connection_soon(attempt);
             }
         }
         Some(process)
@@ -324,16 +324,16 @@ impl<A: Application> World<A> {
     /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
     fn disconnect(&mut self, node: u64, ended: &Process<A::Machine>) {
         for &attempt in ended.requests.values() {
-            self.connection_breaks_soon(attempt);
+            self.break_connection_soon(attempt);
         }
         self.clear_links(node);
-        if ended.leaves_by.is_some() {
+        if ended.shutdown_deadline.is_some() {
             self.stage.has_stopped(node);
         }
         for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
-            let millis_max = if ended.leaves_by.is_some() { 20 } else { 2000 };
-            let delay = self.pause(link_key(peer, node), 5, millis_max);
-            let Some(other) = &self.hosts[super::place(peer)].process else { continue };
+            let millis_max = if ended.shutdown_deadline.is_some() { 20 } else { 2000 };
+            let delay = self.random_delay(link_key(peer, node), 5, millis_max);
+            let Some(other) = &self.hosts[super::index_of(peer)].process else { continue };
             for address in other.links.keys().filter(|address| address.node == node) {
                 self.queue.push(
                     self.now + delay,

@@ -75,7 +75,7 @@ impl LinkMessage {
     }
 
     /// Returns the chunks of its payload, with their lengths.
-    fn pieces(&self) -> Vec<(PayloadId, usize)> {
+    fn chunks(&self) -> Vec<(PayloadId, usize)> {
         match self {
             LinkMessage::Message(
                 _,
@@ -102,7 +102,7 @@ impl LinkMessage {
                 each.collect()
             }
             LinkMessage::Request(_, request, _) => {
-                let piece = |(_, partition, question): (u64, PartitionId, Question)| {
+                let chunk = |(_, partition, question): (u64, PartitionId, Question)| {
                     let PartitionRequest::Produce(Produce { stamp, records, .. }) = question.plain() else {
                         return None;
                     };
@@ -111,17 +111,17 @@ impl LinkMessage {
                         records.len(),
                     ))
                 };
-                questions(request).into_iter().filter_map(piece).collect()
+                questions(request).into_iter().filter_map(chunk).collect()
             }
             LinkMessage::Reply(Attempt { client, .. }, reply) => {
                 let batches = answers(reply).into_iter().flat_map(|(_, answer)| match answer {
                     Some(Answer::Consumed { batches, .. }) => batches,
                     _ => Vec::new(),
                 });
-                let piece = |batch: Batch| {
+                let chunk = |batch: Batch| {
                     Some((PayloadId::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
                 };
-                batches.filter_map(piece).collect()
+                batches.filter_map(chunk).collect()
             }
             _ => Vec::new(),
         }
@@ -152,8 +152,8 @@ pub(super) struct Link {
     /// Number of copies of each chunk that waits.
     copies: SortedMap<PayloadId, u64>,
     /// Bytes of these chunks, with all copies and with one.
-    waiting: u64,
-    distinct: u64,
+    waiting_bytes: u64,
+    distinct_bytes: u64,
     /// A batch that waits for a follower too many times.
     repeated: Option<(PartitionId, Offset)>,
 }
@@ -167,37 +167,37 @@ struct Queued {
 }
 
 /// Returns the time that bytes take at a bandwidth in kbit/s.
-fn time_of(bytes: u64, kbits: u64) -> u64 {
+fn transmission_time(bytes: u64, kbits: u64) -> u64 {
     bytes * 8 * MILLISECOND / kbits
 }
 
 impl Link {
-    pub(super) fn send(&mut self, now: u64, kbits: u64, carried: LinkMessage) -> Sent {
-        let takes = time_of(carried.length(), kbits);
+    pub(super) fn send(&mut self, now: u64, kbits: u64, message: LinkMessage) -> Sent {
+        let duration = transmission_time(message.length(), kbits);
         self.busy_until = self.busy_until.max(now);
-        if !self.is_scheduled && self.busy_until + takes <= now + WINDOW {
-            self.busy_until += takes;
-            return Sent::Leaves(self.busy_until, carried);
+        if !self.is_scheduled && self.busy_until + duration <= now + WINDOW {
+            self.busy_until += duration;
+            return Sent::Leaves(self.busy_until, message);
         }
-        let lane = self.lane_for(&carried);
+        let lane = self.lane_for(&message);
         let lane = self.lanes.entry(lane).or_default();
         if lane.len() >= MESSAGES_MAX {
-            return Sent::Dropped(carried);
+            return Sent::Dropped(message);
         }
-        for (piece, length) in carried.pieces() {
-            let copies = self.copies.entry(piece).or_default();
+        for (chunk, length) in message.chunks() {
+            let copies = self.copies.entry(chunk).or_default();
             *copies += 1;
             if *copies > REPETITIONS_MAX
-                && let PayloadId::Batch(partition, first) = piece
+                && let PayloadId::Batch(partition, first) = chunk
             {
                 self.repeated = Some((partition, first));
             }
-            self.waiting += to_u64(length);
+            self.waiting_bytes += to_u64(length);
             if *copies == 1 {
-                self.distinct += to_u64(length);
+                self.distinct_bytes += to_u64(length);
             }
         }
-        lane.push_back(Queued { remaining: takes, message: carried });
+        lane.push_back(Queued { remaining: duration, message });
         if self.is_scheduled {
             return Sent::Waits(None);
         }
@@ -209,15 +209,15 @@ impl Link {
     ///
     /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
     /// of reads can delay an acknowledgment, but cannot block it.
-    fn lane_for(&self, carried: &LinkMessage) -> Lane {
-        if let LinkMessage::Reply(_, reply) = carried
+    fn lane_for(&self, message: &LinkMessage) -> Lane {
+        if let LinkMessage::Reply(_, reply) = message
             && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
             && let Some(records) = self.lanes.get(&Lane::Records)
             && records.iter().map(|queued| queued.remaining).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
         {
             return Lane::Log;
         }
-        carried.lane()
+        message.lane()
     }
 
     /// Fills the next window. Returns the messages that end in it, with their times, and when to call it again.
@@ -240,13 +240,13 @@ impl Link {
                 break;
             }
         }
-        for (piece, length) in done.iter().flat_map(|(_, carried)| carried.pieces()) {
-            self.waiting -= to_u64(length);
-            let copies = self.copies.remove(&piece).unwrap_or_default();
+        for (chunk, length) in done.iter().flat_map(|(_, message)| message.chunks()) {
+            self.waiting_bytes -= to_u64(length);
+            let copies = self.copies.remove(&chunk).unwrap_or_default();
             if copies > 1 {
-                self.copies.insert(piece, copies - 1);
+                self.copies.insert(chunk, copies - 1);
             } else {
-                self.distinct = self.distinct.saturating_sub(to_u64(length));
+                self.distinct_bytes = self.distinct_bytes.saturating_sub(to_u64(length));
             }
         }
         self.busy_until = at;
@@ -276,20 +276,21 @@ impl Link {
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
-    pub(super) fn waste(&self, kbits: u64, is_shuffled: bool) -> Option<String> {
-        let when = if is_shuffled { " while messages are out of order" } else { "" };
-        let Link { waiting, distinct, .. } = self;
+    pub(super) fn waste(&self, kbits: u64, is_reordered: bool) -> Option<String> {
+        let when = if is_reordered { " while messages are out of order" } else { "" };
+        let Link { waiting_bytes: waiting, distinct_bytes: distinct, .. } = self;
         if let Some((partition, first)) = self.repeated {
             return Some(format!(
                 "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{when}"
             ));
         }
-        let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
+        let is_wasteful =
+            *waiting > distinct * COPIES_MAX && transmission_time(waiting - distinct, kbits) > SECOND;
         if !is_wasteful {
             return None;
         }
-        let (piece, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
-        let (what, when) = match piece {
+        let (chunk, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
+        let (what, when) = match chunk {
             PayloadId::Entry(..) => ("log entries", when),
             PayloadId::SnapshotPart(..) => ("snapshot parts", ""),
             PayloadId::Batch(..) | PayloadId::Consumed(..) | PayloadId::Produced(..) => ("records", ""),

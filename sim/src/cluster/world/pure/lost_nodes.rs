@@ -6,7 +6,7 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
 
 use super::process::Process;
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::owner;
@@ -40,7 +40,7 @@ impl<A: Application> World<A> {
     }
 
     /// Checks that a node which has started was not stopped by a later generation before.
-    pub(super) fn may_run(&mut self, node: u64) {
+    pub(super) fn check_not_superseded(&mut self, node: u64) {
         if self.host(node).is_superseded {
             self.checkers
                 .broken(Rule::OneCluster, format!("node {node} has forgotten that it was superseded"));
@@ -53,8 +53,11 @@ impl<A: Application> World<A> {
             return true;
         };
         if self.now / MILLISECOND > self.scenario.shape.work_until + STOPS_WITHIN {
-            let role =
-                self.hosts[place(node)].process.as_ref().and_then(Process::standing).map(|state| state.role);
+            let role = self.hosts[index_of(node)]
+                .process
+                .as_ref()
+                .and_then(Process::standing)
+                .map(|state| state.role);
             let what =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
             self.checkers.broken(Rule::OneCluster, what);

@@ -19,7 +19,7 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
 /// Time after which the driver ends a batch, in nanoseconds.
-const SLICE: u64 = 10 * MILLISECOND;
+const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
 /// One in this many calls that apply no command is slow, during the fault.
 const SLOW_IN: u64 = 10;
 
@@ -32,17 +32,17 @@ enum Mismatch {
 
 impl<A: Application> World<A> {
     /// Iterates over the faults that are in effect.
-    fn present_faults(&self) -> impl Iterator<Item = &Window> {
+    fn active_faults(&self) -> impl Iterator<Item = &Window> {
         let now = self.now / MILLISECOND;
         self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now))
     }
 
     /// Returns what is wrong with an initial member, if a fault has misconfigured it.
-    fn wrong_founder(&self, node: u64) -> Option<Mismatch> {
+    fn initial_member_mismatch(&self, node: u64) -> Option<Mismatch> {
         if !self.app.coordinates() || self.release.is_some() {
             return None;
         }
-        self.present_faults().find_map(|window| {
+        self.active_faults().find_map(|window| {
             let Fault::WrongFounder { node: target, has_other_program } = window.fault else { return None };
             let mismatch = if has_other_program { Mismatch::Program } else { Mismatch::State };
             (target == node).then_some(mismatch)
@@ -51,12 +51,12 @@ impl<A: Application> World<A> {
 
     /// Creates the state machine with which a node starts.
     pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Result<Recorded<A::Machine>, String> {
-        let mismatch = self.wrong_founder(node);
+        let mismatch = self.initial_member_mismatch(node);
         let is_impostor = self.host(node).is_impostor || mismatch == Some(Mismatch::Program);
         let machine = if is_impostor && let Some(impostor) = self.app.impostor() {
             Recorded::new(impostor, false)
         } else {
-            let mut machine = self.hosts[super::place(node)].disk.database.open(&self.app, release)?;
+            let mut machine = self.hosts[super::index_of(node)].disk.database.open(&self.app, release)?;
             if mismatch.is_some() {
                 let import = Command::Put { key: "imported".into(), value: "before the start".into() };
                 machine.apply_in(&Context::default(), &import.encode());
@@ -70,9 +70,9 @@ impl<A: Application> World<A> {
 
     /// Sets the faults of all state machines that run.
     pub(super) fn update_machines(&self) {
-        let is_poisoned = self.present_faults().any(|window| window.fault == Fault::Poison);
+        let is_poisoned = self.active_faults().any(|window| window.fault == Fault::Poison);
         for (node, host) in (1..).zip(&self.hosts) {
-            let fails = self.present_faults().any(|window| window.fault == Fault::FailingRestore { node });
+            let fails = self.active_faults().any(|window| window.fault == Fault::FailingRestore { node });
             if let Some(running) = host.node() {
                 running.state_machine().update(|condition| {
                     condition.is_poisoned = is_poisoned;
@@ -83,15 +83,15 @@ impl<A: Application> World<A> {
     }
 
     /// Restarts a misconfigured initial member once, so that its boot number is higher than that of its successor.
-    pub(super) fn restart_wrong_founder(&mut self, node: u64) {
-        if self.wrong_founder(node).is_some() {
+    pub(super) fn restart_misconfigured_member(&mut self, node: u64) {
+        if self.initial_member_mismatch(node).is_some() {
             self.end_process(node, Cut::Killed);
             self.start(node);
         }
     }
 
     /// Starts an initial member with the right program and state on an empty disk. No cluster may have formed with it.
-    pub(super) fn correct_founder(&mut self, node: u64, window: &Window) {
+    pub(super) fn correct_initial_member(&mut self, node: u64, window: &Window) {
         if !self.app.coordinates() || self.release.is_some() {
             return;
         }
@@ -106,9 +106,9 @@ impl<A: Application> World<A> {
     }
 
     /// Checks that only the poison halts a node, and that an operator learns what to do.
-    pub(super) fn machine_has_failed(&mut self, node: u64, failure: &StateMachineFailure) {
+    pub(super) fn on_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
         if self.is_on_disk && failure.message != INJECTED {
-            return self.database_has_failed(node, &failure.to_string());
+            return self.on_database_failure(node, &failure.to_string());
         }
         let is_explained = failure.message == INJECTED && self.checkers.is_poison(failure.index);
         if !is_explained || !Halt::StateMachineFailed(failure.clone()).needs_correction() {
@@ -119,29 +119,29 @@ impl<A: Application> World<A> {
     }
 
     /// Schedules the job that has the state machine of a node.
-    pub(super) fn plan_execution(&mut self, node: u64, job: NodeJob) {
-        let slow = self.present_faults().find_map(|window| {
+    pub(super) fn schedule_execution(&mut self, node: u64, job: NodeJob) {
+        let slow = self.active_faults().find_map(|window| {
             let Fault::SlowMachine { node: slow, command, query } = window.fault else { return None };
             (slow == node).then_some((window.id, command * MILLISECOND, query * MILLISECOND, window.ends))
         });
-        let Some(process) = &mut self.hosts[super::place(node)].process else { return };
+        let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let backlog = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
-        let mut takes = stream.between(20, 300) * MICROSECOND;
+        let mut duration = stream.between(20, 300) * MICROSECOND;
         let mut count = u64::MAX;
         if let Some((id, command, query, ends)) = slow {
             self.effects.count(id, FaultKind::SlowMachine);
-            count = backlog.clamp(1, (SLICE / command.max(1)).max(1));
+            count = backlog.clamp(1, (BATCH_TIME_SLICE / command.max(1)).max(1));
             let query_time = if stream.chance(1, SLOW_IN) { stream.below(query) } else { 0 };
             let extra = if backlog > 0 { count * command } else { query_time };
-            takes += extra.min(ends * MILLISECOND - self.now);
+            duration += extra.min(ends * MILLISECOND - self.now);
         }
-        self.queue.push(self.now + takes, Event::Executed { node, process: process.number, count });
+        self.queue.push(self.now + duration, Event::Executed { node, process: process.number, count });
     }
 
     /// Passes the calls that a node has made to a state on disk to the checkers.
-    pub(super) fn note_changes(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[super::place(node)].node() {
+    pub(super) fn record_database_changes(&mut self, node: u64) {
+        if let Some(machine) = self.hosts[super::index_of(node)].node() {
             self.checkers.changed(self.roster.id(node), machine);
         }
     }
@@ -154,9 +154,9 @@ impl<A: Application> World<A> {
                 && let Some(stored) = machine.stored()
                 && machine.has_restored()
             {
-                host.disk.database.has_restored(stored);
+                host.disk.database.on_restored(stored);
             }
-            self.note_changes(node);
+            self.record_database_changes(node);
             self.deliver(node, result);
         }
     }

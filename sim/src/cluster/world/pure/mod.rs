@@ -12,7 +12,7 @@
 //!   WriteDone┤► disks:    batches, or a faulty real store       │
 //!   Answer ──┤► clients:  the client machine, the history       │
 //!   Programs ┤► programs: the async client, on a paused clock   │
-//!   Switch ──┤► play:     the plan of faults                    │
+//!   Switch ──┤► faults:   the plan of faults                    │
 //!            └──────────────────────────────────────────────────┘
 //!                  every input and output ─► checkers, trace, coverage marks
 //! ```
@@ -23,9 +23,10 @@
 //! [`Node`]: rivven_cluster::node::Node
 
 mod addresses;
-mod ailments;
-mod aim;
+mod armed_fault;
 mod backups;
+mod bootstrap;
+mod checks;
 mod claims;
 mod client_state;
 mod clients;
@@ -33,13 +34,14 @@ mod databases;
 mod decay;
 mod disks;
 mod event;
+mod faults;
 mod flights;
 mod forge;
-mod founders;
 mod gossip;
+mod gray_failures;
 mod host;
+mod host_commands;
 mod interface;
-mod judge;
 mod lifecycle;
 mod links;
 mod lost_nodes;
@@ -47,14 +49,12 @@ mod machines;
 mod network;
 mod nodes;
 mod operations;
-mod orders;
 mod phases;
-mod play;
 mod process;
 mod program_runtime;
 mod programs;
 mod requests;
-mod strikes;
+mod targeted_faults;
 mod versions;
 mod work;
 mod worker;
@@ -68,7 +68,7 @@ use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 
-use self::aim::Aim;
+use self::armed_fault::ArmedFault;
 use self::client_state::Client;
 use self::event::{CompletedUpkeep, Event};
 use self::host::Host;
@@ -111,7 +111,7 @@ fn run_erased(scenario: Scenario, app: Erased<'_>, options: Options) -> Report {
 }
 
 /// Returns the index of a host or a client, which are numbered from 1.
-fn place(number: u64) -> usize {
+fn index_of(number: u64) -> usize {
     to_usize(number - 1)
 }
 
@@ -159,9 +159,9 @@ pub struct World<A: Application> {
     /// The link from each host to each other one, if bandwidth is limited.
     links: SortedMap<(u64, u64), Link>,
     /// Index in the plan of the gray failure that is in effect.
-    ailment: Option<usize>,
+    gray_failure: Option<usize>,
     /// The targeted faults that wait for their steps.
-    aims: Vec<Aim>,
+    armed_faults: Vec<ArmedFault>,
     /// Time of the last election.
     elected_at: u64,
     /// Time at which an operator last requested a leadership transfer.
@@ -173,7 +173,7 @@ pub struct World<A: Application> {
     effects: Effects,
     marks: Coverage,
     /// Forced recoveries that have begun, by the index of the fault in the plan.
-    asked: BTreeSet<usize>,
+    forced_recoveries: BTreeSet<usize>,
     /// Host names that are valid at this time.
     names: Names,
     /// The host of which the spare one is a clone.
@@ -215,8 +215,8 @@ impl<A: Application> World<A> {
             stage: WorldHandle::new(shape, &scenario.faults),
             connected: BTreeSet::new(),
             links: SortedMap::new(),
-            ailment: None,
-            aims: Vec::new(),
+            gray_failure: None,
+            armed_faults: Vec::new(),
             elected_at: 0,
             transferred_at: 0,
             app,
@@ -233,7 +233,7 @@ impl<A: Application> World<A> {
             trace: Trace::new(options.trace, options.picture).off_if(options.is_untraced),
             effects: Effects::default(),
             marks: Coverage::default(),
-            asked: BTreeSet::new(),
+            forced_recoveries: BTreeSet::new(),
             names: Names::default(),
             cloned: None,
             backups: SortedMap::new(),
@@ -248,7 +248,7 @@ impl<A: Application> World<A> {
             scenario,
         };
         world.write_founding_record();
-        world.set_the_stage();
+        world.schedule_initial_events();
         world
     }
 
@@ -258,7 +258,7 @@ impl<A: Application> World<A> {
         let _knobs = self.knobs.enter();
         let processes =
             self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
-        processes.map(|process| process.write_down(&self.app)).sum()
+        processes.map(|process| process.round_trip_image(&self.app)).sum()
     }
 
     /// Returns what was recorded of each running node since the last call. Starts to record the other nodes in a
@@ -341,9 +341,9 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn set_the_stage(&mut self) {
+    fn schedule_initial_events(&mut self) {
         for node in 1..=self.scenario.shape.nodes {
-            let delay = self.pause(node, 0, 200);
+            let delay = self.random_delay(node, 0, 200);
             let arrives = self.scenario.shape.arrives(node) * MILLISECOND;
             self.queue.push(arrives + delay, Event::Start { node });
         }
@@ -360,7 +360,7 @@ impl<A: Application> World<A> {
         for (at, node) in self.roster.version_changes() {
             self.queue.push(at * MILLISECOND, Event::Version { node });
         }
-        self.plan_switches();
+        self.schedule_faults();
         self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::Check);
         if self.scenario.shape.ends_early {
             self.queue.push(self.scenario.shape.faults_until * MILLISECOND, Event::Phase);
@@ -379,12 +379,12 @@ impl<A: Application> World<A> {
             }
         }
         match event {
-            Event::Message { envelope, to, message } => self.message_arrives(envelope, to, message),
-            Event::LinkFree { path } => self.link_is_free(path),
+            Event::Message { envelope, to, message } => self.on_message(envelope, to, message),
+            Event::LinkFree { path } => self.on_link_free(path),
             Event::Dial { node, process, peer } => self.dial(node, process, peer),
-            Event::LinkLost { node, process, peer } => self.link_is_lost(node, process, peer),
-            Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
-            Event::Input { node, input, .. } => self.input_arrives(node, input),
+            Event::LinkLost { node, process, peer } => self.on_link_lost(node, process, peer),
+            Event::WriteDone { node, id, .. } => self.on_write_done(node, id),
+            Event::Input { node, input, .. } => self.on_input(node, input),
             Event::Read { node, task, .. } => {
                 let result = self.run_task(node, task);
                 self.deliver(node, result);
@@ -394,38 +394,38 @@ impl<A: Application> World<A> {
                 self.end_upkeep(node, &task, &result);
                 self.deliver(node, input);
             }
-            Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
-            Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),
+            Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),
+            Event::Asked { node, requester, question } => self.on_gossip_request(node, requester, question),
             Event::Wall { node, process } => {
                 self.update_wall_clock(node, process);
                 self.complete_step(node);
             }
-            Event::Timer { node, .. } => self.timer_fires(node),
-            Event::Request { node, attempt, request } => self.request_arrives(node, attempt, request),
-            Event::Answer { attempt, outcome } => self.answer_arrives(attempt, outcome),
-            Event::ClientWakes { client } => self.client_wakes(client),
+            Event::Timer { node, .. } => self.on_timer(node),
+            Event::Request { node, attempt, request } => self.on_request(node, attempt, request),
+            Event::Answer { attempt, outcome } => self.on_client_outcome(attempt, outcome),
+            Event::ClientWakes { client } => self.on_client_timer(client),
             Event::Start { node } => self.start(node),
-            Event::Switch { place, begins } => self.switch(place, begins),
-            Event::Copy { place } => self.copy_disk(place),
-            Event::Cut { place } => self.cut_power(place),
-            Event::Outage { node, process } => self.outage(node, process),
-            Event::Forge { place } => self.forge(place),
-            Event::Operation { place } => self.continue_operation(place),
+            Event::Switch { fault_index, begins } => self.toggle_fault(fault_index, begins),
+            Event::Copy { fault_index } => self.copy_disk(fault_index),
+            Event::Cut { fault_index } => self.cut_power(fault_index),
+            Event::Outage { node, process } => self.on_outage(node, process),
+            Event::Forge { fault_index } => self.forge(fault_index),
+            Event::Operation { fault_index } => self.continue_operation(fault_index),
             Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
-            Event::Worked { node, process } => self.has_worked(node, process),
+            Event::Worked { node, process } => self.on_work_done(node, process),
             Event::Executed { node, count, .. } => self.execute(node, count),
             Event::Flood => self.flood(),
             Event::Flights => self.replay_flights(),
             Event::Phase => self.end_phase(),
-            Event::Check => self.check(),
+            Event::Check => self.check_end(),
         }
     }
 
-    /// Draws a delay between `least` and `most` milliseconds, and returns it in nanoseconds. `key` selects the random
+    /// Draws a delay between `millis_min` and `millis_max` milliseconds, and returns it in nanoseconds. `key` selects the random
     /// stream of the node, link or client that waits.
-    fn pause(&mut self, key: u64, least: u64, most: u64) -> u64 {
+    fn random_delay(&mut self, key: u64, millis_min: u64, millis_max: u64) -> u64 {
         let stream = self.choices.stream(Draw::Pause, key);
-        stream.between(least * MILLISECOND, most * MILLISECOND)
+        stream.between(millis_min * MILLISECOND, millis_max * MILLISECOND)
     }
 }

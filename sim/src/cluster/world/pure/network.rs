@@ -16,7 +16,7 @@ use crate::kit::trace::Record;
 use crate::reachable;
 
 /// Time for which the QUIC server of a stopped node waits for its clients, in nanoseconds.
-const GOODBYE_TIMEOUT: u64 = 500 * MILLISECOND;
+const CLOSE_TIMEOUT: u64 = 500 * MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
@@ -24,13 +24,13 @@ impl<A: Application> World<A> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let is_reported = message.lane() != Lane::Records;
         let sender = self.identity(from);
-        let stamp = self.host(from).node().and_then(|node| node.lineage());
+        let lineage = self.host(from).node().and_then(|node| node.lineage());
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
         let mut is_sent = route.is_some();
         if let Some((host, id)) = route
             && let Some(host) = self.receiver(host, id, &message)
         {
-            let envelope = Envelope { sender, receiver: id, stamp };
+            let envelope = Envelope { sender, receiver: id, lineage };
             is_sent = self.transmit((from, host), LinkMessage::Message(envelope, message));
         }
         match to {
@@ -40,36 +40,36 @@ impl<A: Application> World<A> {
     }
 
     /// Hands a message to the link between two hosts. Returns `false` if its queue is full.
-    pub(super) fn transmit(&mut self, path: (u64, u64), parcel: LinkMessage) -> bool {
+    pub(super) fn transmit(&mut self, path: (u64, u64), link_message: LinkMessage) -> bool {
         let kbits = self.scenario.shape.link_kbits;
         if kbits == 0 {
-            self.leave(path, self.now, parcel);
+            self.depart(path, self.now, link_message);
             return true;
         }
         let (from, to) = path;
         // An earlier release has the flow control of its time, which this tree cannot change.
         let is_released = from != CLIENT_HOST && self.is_released(from);
         let link = self.links.entry(path).or_default();
-        match link.send(self.now, kbits, parcel) {
-            Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
+        match link.send(self.now, kbits, link_message) {
+            Sent::Leaves(at, link_message) => self.depart(path, at, link_message),
             Sent::Waits(due) => {
                 reachable!(self.marks, LinkQueued);
                 if let Some(at) = due {
                     self.queue.push(at, Event::LinkFree { path });
                 }
-                let shuffles = |window: &Window| {
+                let reorders = |window: &Window| {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
                 if !is_released
-                    && let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles))
+                    && let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(reorders))
                 {
                     let receiver =
                         if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
                     self.checkers.broken(Rule::Efficiency, format!("from host {from} to {receiver}, {what}"));
                 }
             }
-            Sent::Dropped(parcel) => {
-                self.discard(&parcel);
+            Sent::Dropped(link_message) => {
+                self.discard(&link_message);
                 return false;
             }
         }
@@ -77,10 +77,10 @@ impl<A: Application> World<A> {
     }
 
     /// Sends the next messages that wait for a link.
-    pub(super) fn link_is_free(&mut self, path: (u64, u64)) {
+    pub(super) fn on_link_free(&mut self, path: (u64, u64)) {
         let (done, next) = self.links.entry(path).or_default().take(self.now);
-        for (at, parcel) in done {
-            self.leave(path, at, parcel);
+        for (at, link_message) in done {
+            self.depart(path, at, link_message);
         }
         if let Some(at) = next {
             self.queue.push(at, Event::LinkFree { path });
@@ -91,12 +91,12 @@ impl<A: Application> World<A> {
     ///
     /// The QUIC server waits until its clients have all replies and know which requests it has not read. Here, such a
     /// request finds no process. Queued records are still lost, so producers and consumers have to retry.
-    pub(super) fn say_goodbye(&mut self, node: u64) {
-        let deadline = self.now + GOODBYE_TIMEOUT;
+    pub(super) fn flush_client_links(&mut self, node: u64) {
+        let deadline = self.now + CLOSE_TIMEOUT;
         for path in [(node, CLIENT_HOST), (CLIENT_HOST, node)] {
             let Some(link) = self.links.get_mut(&path) else { continue };
-            for (at, parcel) in link.flush(deadline) {
-                self.leave(path, at, parcel);
+            for (at, link_message) in link.flush(deadline) {
+                self.depart(path, at, link_message);
             }
         }
     }
@@ -104,22 +104,22 @@ impl<A: Application> World<A> {
     /// Drops the messages that wait for the links of a host whose process has ended.
     pub(super) fn clear_links(&mut self, node: u64) {
         let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
-        let parcels: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
-        for parcel in parcels.iter() {
-            self.discard(parcel);
+        let link_messages: Vec<LinkMessage> = own.flat_map(|(_, link)| link.clear()).collect();
+        for link_message in link_messages.iter() {
+            self.discard(link_message);
         }
     }
 
-    fn discard(&mut self, parcel: &LinkMessage) {
-        if let LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _) = parcel {
-            self.connection_breaks_soon(*attempt);
+    fn discard(&mut self, link_message: &LinkMessage) {
+        if let LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _) = link_message {
+            self.break_connection_soon(*attempt);
         }
     }
 
     /// Decides the fate of a message whose last byte leaves at a time.
-    fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: LinkMessage) {
-        let LinkMessage::Message(envelope, message) = parcel else {
-            return self.carry((from, to), at, parcel);
+    fn depart(&mut self, (from, to): (u64, u64), at: u64, link_message: LinkMessage) {
+        let LinkMessage::Message(envelope, message) = link_message else {
+            return self.deliver_client_message((from, to), at, link_message);
         };
         let fate = self.fate(from, to, || length_of(&message));
         let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
 
     /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
     /// QUIC prevents that.
-    pub(super) fn cross(
+    pub(super) fn arrival_time(
         &mut self,
         (from, to): (u64, u64),
         at: u64,
@@ -157,12 +157,12 @@ impl<A: Application> World<A> {
     }
 
     fn fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
-        let weighs = self
+        let needs_length = self
             .network_faults
             .active()
             .iter()
             .any(|window| matches!(window.fault, Fault::MtuBlackHole { .. }));
-        let length = if weighs { length() } else { 0 };
+        let length = if needs_length { length() } else { 0 };
         let from = Host(from);
         let to = Host(to);
         let fate = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
@@ -170,8 +170,8 @@ impl<A: Application> World<A> {
         fate
     }
 
-    pub(super) fn message_arrives(&mut self, envelope: Envelope, to: u64, message: Message) {
-        let Envelope { sender, receiver, stamp } = envelope;
+    pub(super) fn on_message(&mut self, envelope: Envelope, to: u64, message: Message) {
+        let Envelope { sender, receiver, lineage } = envelope;
         if receiver != self.identity(to) {
             // The connection was to the node that had this address before.
             return;
@@ -189,10 +189,10 @@ impl<A: Application> World<A> {
         // The QUIC server announces the lineage that the stream of a message has named.
         if let Some(process) = &mut self.host(to).process
             && process.node().is_some()
-            && process.stamp != stamp
+            && process.lineage != lineage
         {
-            process.stamp = stamp;
-            self.feed(to, Input::peer_lineage(node_id(receiver), stamp));
+            process.lineage = lineage;
+            self.feed(to, Input::peer_lineage(node_id(receiver), lineage));
         }
         self.deliver(to, input);
     }
@@ -207,10 +207,10 @@ impl<A: Application> World<A> {
         let now = self.now;
         let peer = found.unwrap_or(address.node);
         let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
-        let works_both_ways =
-            self.cross((node, peer), now, || 0).is_some() && self.cross((peer, node), now, || 0).is_some();
-        if !listens || !works_both_ways || !self.names.lead_to(address) {
-            let delay = self.pause(link_key(node, peer), 100, 500);
+        let works_both_ways = self.arrival_time((node, peer), now, || 0).is_some()
+            && self.arrival_time((peer, node), now, || 0).is_some();
+        if !listens || !works_both_ways || !self.names.resolves(address) {
+            let delay = self.random_delay(link_key(node, peer), 100, 500);
             return self.queue.push(now + delay, Event::Dial { node, process, peer: address });
         }
         let id = self.identity(peer);
@@ -218,18 +218,18 @@ impl<A: Application> World<A> {
         if before.is_some_and(|before| before != id) {
             self.feed(node, link_down(address));
         }
-        if address.is_second() {
+        if address.is_alias() {
             self.count_kind(FaultKind::TwoNames);
         }
         self.deliver(node, Input::Link { name: address.name(), state: LinkState::Up { node: node_id(id) } });
     }
 
     /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.
-    pub(super) fn plan_dial(&mut self, node: u64, address: Address) {
+    pub(super) fn schedule_dial(&mut self, node: u64, address: Address) {
         let Some(process) = &mut self.host(node).process else { return };
         process.dials.insert(address);
         let process = process.number;
-        let delay = self.pause(link_key(node, address.node), 1, 60);
+        let delay = self.random_delay(link_key(node, address.node), 1, 60);
         self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
     }
 
@@ -241,9 +241,9 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn link_is_lost(&mut self, node: u64, process: u64, address: Address) {
+    pub(super) fn on_link_lost(&mut self, node: u64, process: u64, address: Address) {
         let peer = address.node;
-        if self.host(peer).process.is_some() && self.names.lead_to(address) {
+        if self.host(peer).process.is_some() && self.names.resolves(address) {
             // The peer has restarted, and the node has dialled it again since.
             return;
         }
@@ -251,7 +251,7 @@ impl<A: Application> World<A> {
             process.links.remove(&address);
         }
         self.deliver(node, link_down(address));
-        let delay = self.pause(link_key(node, peer), 100, 500);
+        let delay = self.random_delay(link_key(node, peer), 100, 500);
         self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
     }
 }

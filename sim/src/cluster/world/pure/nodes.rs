@@ -5,12 +5,12 @@ use rivven_cluster::node::{Caller, Event as NodeEvent, Input, Output, Request};
 use rivven_cluster::raft::Role;
 use rivven_cluster::swim;
 
+use super::checks::concerns_partitions;
 use super::event::Event;
 use super::host::Host;
 use super::interface::{Arrival, Duty};
-use super::judge::concerns_partitions;
 use super::process::Process;
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
@@ -24,7 +24,7 @@ const PASS_RESULTS_DUTY: u8 = 9;
 
 impl<A: Application> World<A> {
     pub(super) fn host(&mut self, node: u64) -> &mut Host<A::Machine> {
-        &mut self.hosts[place(node)]
+        &mut self.hosts[index_of(node)]
     }
 
     /// Passes an input to a node, and completes its step.
@@ -37,7 +37,7 @@ impl<A: Application> World<A> {
     pub(super) fn complete_step(&mut self, node: u64) {
         let host = self.host(node);
         if !host.is_batching && host.process.is_some() {
-            self.fire_due(node);
+            self.fire_due_timers(node);
             self.drain(node);
         }
     }
@@ -49,7 +49,7 @@ impl<A: Application> World<A> {
 
     fn pass(&mut self, node: u64, arrival: Arrival) {
         let at = self.now;
-        let host = &mut self.hosts[place(node)];
+        let host = &mut self.hosts[index_of(node)];
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = arrival.observed() {
@@ -66,9 +66,9 @@ impl<A: Application> World<A> {
     }
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
-    fn fire_due(&mut self, node: u64) {
+    fn fire_due_timers(&mut self, node: u64) {
         let at = self.now;
-        let host = &mut self.hosts[place(node)];
+        let host = &mut self.hosts[index_of(node)];
         let now = host.clock.local(at);
         let Some(process) = &mut host.process else { return };
         if process.deadline().is_none_or(|deadline| deadline > now) {
@@ -76,8 +76,8 @@ impl<A: Application> World<A> {
         }
         self.trace.record(at, &Record::Timeout { node, now: now.as_nanos() });
         process.handle_timeout(now);
-        if let Some(place) = host.drifting {
-            let window = &self.scenario.faults[place];
+        if let Some(fault_index) = host.clock_drift {
+            let window = &self.scenario.faults[fault_index];
             self.effects.count(window.id, window.fault.kind());
         }
     }
@@ -105,23 +105,23 @@ impl<A: Application> World<A> {
             if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
                 self.finish_later(node, result);
             } else {
-                self.tell_result_later(node, result);
+                self.deliver_job_result_later(node, result);
             }
         }
         let Some(process) = &mut self.host(node).process else { return };
         let effort = process.take_effort();
-        self.charge(node, effort);
-        self.draw(node);
-        self.judge_step(node, outputs);
-        self.settle(node);
+        self.charge_effort(node, effort);
+        self.draw_node_state(node);
+        self.check_step(node, outputs);
+        self.finish_step(node);
     }
 
     fn perform(&mut self, node: u64, duty: Duty, undelivered: &mut Vec<u64>) {
         match duty {
             Duty::Output(output) => {
                 self.observe(node, &output);
-                if !self.strike_at_output(node, &output) {
-                    self.act(node, output, undelivered);
+                if !self.trigger_at_output(node, &output) {
+                    self.carry_out_output(node, output, undelivered);
                 }
             }
             Duty::Task(task, output) => {
@@ -151,31 +151,31 @@ impl<A: Application> World<A> {
     fn observe_work(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
             self.observe(node, output);
-            self.strike_at_output(node, output);
+            self.trigger_at_output(node, output);
         }
     }
 
     fn observe(&mut self, node: u64, output: &Output) {
-        self.host(node).has_news |= concerns_partitions(output);
+        self.host(node).has_partition_output |= concerns_partitions(output);
         self.checkers.output(self.roster.id(node), output);
         self.marks.observe(node, output);
         self.trace.record(self.now, &Record::Output { node, output });
     }
 
-    fn act(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
+    fn carry_out_output(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
         match output {
             // Only a node of an earlier release has these four. It has its own disk.
             Output::Write(batch) => self.write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.finish_later(node, Input::SnapshotSaved),
             Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
-            Output::Reply { id, reply } => self.replies(node, id, reply),
-            Output::Dial(name) => self.plan_dial(node, Address::of(&name)),
+            Output::Reply { id, reply } => self.send_reply(node, id, reply),
+            Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
             Output::Gossip(output) => self.gossip(node, output),
-            Output::Event(NodeEvent::Standing(standing)) => {
-                if standing.role == Role::Leader {
-                    self.note_election(node, standing.term);
+            Output::Event(NodeEvent::Standing(soft_state)) => {
+                if soft_state.role == Role::Leader {
+                    self.on_elected(node, soft_state.term);
                 }
             }
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
@@ -186,7 +186,7 @@ impl<A: Application> World<A> {
             }
             Output::Event(NodeEvent::SnapshotRepaired { at, .. }) => {
                 reachable!(self.marks, SnapshotRepaired);
-                self.host(node).disk.has_repaired_snapshot(at);
+                self.host(node).disk.on_snapshot_repaired(at);
             }
             // A hung disk of this world withholds a result without running, which the node rightly reports.
             Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
@@ -200,7 +200,7 @@ impl<A: Application> World<A> {
     }
 
     /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
-    fn note_election(&mut self, node: u64, term: Term) {
+    fn on_elected(&mut self, node: u64, term: Term) {
         self.elections += 1;
         self.elected_at = self.now;
         let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
@@ -211,14 +211,14 @@ impl<A: Application> World<A> {
     }
 
     /// Sets the timer for the next deadline of a node, unless it has halted or left.
-    fn settle(&mut self, node: u64) {
+    fn finish_step(&mut self, node: u64) {
         if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
-            return self.has_halted(node, &halt);
+            return self.on_halted(node, &halt);
         }
         if self.finish_leaving(node) {
             return;
         }
-        let host = &mut self.hosts[place(node)];
+        let host = &mut self.hosts[index_of(node)];
         let Some(process) = &mut host.process else { return };
         let Some(deadline) = process.deadline() else { return };
         let at = host.clock.world(deadline).max(self.now);
@@ -228,7 +228,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn timer_fires(&mut self, node: u64) {
+    pub(super) fn on_timer(&mut self, node: u64) {
         let now = self.now;
         if let Some(process) = &mut self.host(node).process {
             // This timer has fired. A later one stays set.

@@ -21,44 +21,45 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
-const LEAVING: u64 = 200 * MILLISECOND;
+const LEAVE_DURATION: u64 = 200 * MILLISECOND;
 /// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
 const RESOLVED_AFTER: u64 = 10_000;
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
-    pub(super) fn begin_operation(&mut self, place: usize, fault: &Fault) {
+    pub(super) fn begin_operation(&mut self, fault_index: usize, fault: &Fault) {
         match fault {
             Fault::Recovery { node } if self.is_member(*node) => {
-                self.asked.insert(place);
+                self.forced_recoveries.insert(fault_index);
                 self.lose_all_but(*node);
             }
             Fault::Restore { node } if self.is_member(*node) => {
-                let is_in_order = self.choices.choose(Draw::Fault, self.scenario.faults[place].id, 2) == 1;
-                if is_in_order {
+                let is_graceful =
+                    self.choices.choose(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
+                if is_graceful {
                     let process = self.host(*node).started;
                     self.dispatch(Event::Input { node: *node, process, input: Input::Leave.into() });
                 }
-                let delay = if is_in_order { LEAVING } else { 0 };
-                self.queue.push(self.now + delay, Event::Operation { place });
+                let delay = if is_graceful { LEAVE_DURATION } else { 0 };
+                self.queue.push(self.now + delay, Event::Operation { fault_index });
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
-                self.queue.push(self.now, Event::Operation { place });
+                self.queue.push(self.now, Event::Operation { fault_index });
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
-                let window = self.scenario.faults[place].clone();
+                let window = self.scenario.faults[fault_index].clone();
                 self.checkers.splits(Duration::from_millis(window.begins + RESOLVED_AFTER));
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
-                let half = self.scenario.faults[place].ends / 2;
-                self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { place });
+                let half = self.scenario.faults[fault_index].ends / 2;
+                self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { fault_index });
             }
             Fault::Clone { node } => self.clone_machine(*node),
             Fault::WrongDatabase { node, .. } => {
                 self.host(*node).old_database = self.host(*node).disk.database.image()
             }
-            Fault::TwoNames => self.names.are_two = true,
+            Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.host(node).is_off = true;
@@ -70,13 +71,13 @@ impl<A: Application> World<A> {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
-    pub(super) fn end_operation(&mut self, place: usize, window: &Window) {
+    pub(super) fn end_operation(&mut self, fault_index: usize, window: &Window) {
         match &window.fault {
-            Fault::Recovery { node } if self.asked.contains(&place) => {
+            Fault::Recovery { node } if self.forced_recoveries.contains(&fault_index) => {
                 self.end_process(*node, Cut::Killed);
                 let wall = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                if !self.hosts[super::place(*node)].disk.has_state(binary, &owner(*node)) {
+                if !self.hosts[super::index_of(*node)].disk.has_state(binary, &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
@@ -85,13 +86,13 @@ impl<A: Application> World<A> {
                 self.continue_alone(*node, window, held);
             }
             Fault::Restore { node } => {
-                let Some(copy) = self.backups.remove(&place) else { return };
+                let Some(copy) = self.backups.remove(&fault_index) else { return };
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
                 let wall = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 let held =
-                    self.hosts[super::place(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
+                    self.hosts[super::index_of(*node)].disk.restore_as(binary, &owner(*node), &copy, wall);
                 self.continue_alone(*node, window, held);
             }
             Fault::Clone { .. } => {
@@ -100,11 +101,11 @@ impl<A: Application> World<A> {
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.judge_founder(*node, window)
+                self.check_initial_member(*node, window)
             }
-            Fault::WrongFounder { node, .. } => self.correct_founder(*node, window),
+            Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
-            Fault::TwoNames => self.names.are_two = false,
+            Fault::TwoNames => self.names.use_aliases = false,
             Fault::Relocation => {
                 self.names.have_moved = true;
                 self.effects.count(window.id, FaultKind::Relocation);
@@ -119,8 +120,8 @@ impl<A: Application> World<A> {
 
     /// Carries out the next step of an operation that has several steps.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults have one step")]
-    pub(super) fn continue_operation(&mut self, place: usize) {
-        let window = self.scenario.faults[place].clone();
+    pub(super) fn continue_operation(&mut self, fault_index: usize) {
+        let window = self.scenario.faults[fault_index].clone();
         if self.now >= window.ends * MILLISECOND {
             return;
         }
@@ -128,18 +129,18 @@ impl<A: Application> World<A> {
             Fault::Restore { node } => {
                 self.end_process(*node, Cut::Killed);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                match self.hosts[super::place(*node)].disk.back_up_as(binary, &owner(*node)) {
-                    Some(Ok(copy)) => _ = self.backups.insert(place, copy),
+                match self.hosts[super::index_of(*node)].disk.back_up_as(binary, &owner(*node)) {
+                    Some(Ok(copy)) => _ = self.backups.insert(fault_index, copy),
                     Some(Err(error)) => self.checkers.cannot_operate(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
                 }
                 self.start_soon(*node);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.wipe_founder(place, *node, &window);
+                self.wipe_initial_member(fault_index, *node, &window);
             }
-            Fault::Decay => self.decay(place),
-            Fault::WrongFounder { node, .. } => self.restart_wrong_founder(*node),
+            Fault::Decay => self.decay(fault_index),
+            Fault::WrongFounder { node, .. } => self.restart_misconfigured_member(*node),
             _ => {}
         }
     }
@@ -149,7 +150,7 @@ impl<A: Application> World<A> {
     }
 
     fn members_of(&self, node: u64) -> Option<&Membership> {
-        self.hosts[super::place(node)].process.as_ref()?.membership()
+        self.hosts[super::index_of(node)].process.as_ref()?.membership()
     }
 
     fn is_member(&self, node: u64) -> bool {
@@ -177,9 +178,9 @@ impl<A: Application> World<A> {
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
     fn continue_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
         let binary = Binary { app: &self.app, release: self.installed_release(node) };
-        let disk = &mut self.hosts[super::place(node)].disk;
+        let disk = &mut self.hosts[super::index_of(node)].disk;
         let read = held.and_then(|held| {
-            Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+            Ok((disk.rows_not_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
         });
         match read {
             Ok((rows, held, durable)) => {
@@ -209,7 +210,7 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
             self.checkers.suspect(node);
-            if let Err(error) = self.host(node).disk.set_aside() {
+            if let Err(error) = self.host(node).disk.quarantine() {
                 self.checkers.cannot_operate(node, &error.into());
             }
         } else {

@@ -9,14 +9,14 @@ use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::world::phases::INTERVAL;
+use crate::cluster::world::phases::CHECK_INTERVAL;
 use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Ends the present quiet phase if its work is done. Checks again later if not.
     pub(super) fn end_phase(&mut self) {
         self.watch_awaited_state();
-        self.help_to_form();
+        self.unblock_bootstrap();
         let now = self.now / MILLISECOND;
         let shape = &mut self.scenario.shape;
         if now >= shape.work_until {
@@ -26,27 +26,27 @@ impl<A: Application> World<A> {
         self.phases.advance(shape, now, &self.history, &self.stage, &mut self.checkers);
         if shape.work_until == now {
             self.wake_clients();
-            return self.check();
+            return self.check_end();
         }
         if shape.quorum_until < planned {
             self.heal_minority(planned);
         }
-        self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Phase);
+        self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::Phase);
     }
 
     /// Ends the faults that only a minority still has. They were planned to end at `until`.
     fn heal_minority(&mut self, until: u64) {
-        for place in 0..self.scenario.faults.len() {
-            let window = &mut self.scenario.faults[place];
+        for fault_index in 0..self.scenario.faults.len() {
+            let window = &mut self.scenario.faults[fault_index];
             if window.ends == until {
                 window.ends = self.now / MILLISECOND;
-                self.switch(place, false);
+                self.toggle_fault(fault_index, false);
             }
         }
     }
 
     /// Ends the run when every client has its answer and every node that is not lost has caught up.
-    pub(super) fn check(&mut self) {
+    pub(super) fn check_end(&mut self) {
         self.watch_awaited_state();
         let now = self.now / MILLISECOND;
         let shape = &self.scenario.shape;
@@ -57,14 +57,14 @@ impl<A: Application> World<A> {
         if self.has_settled(is_idle) {
             self.finish();
         } else {
-            self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Check);
+            self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::Check);
         }
     }
 
     fn has_settled(&mut self, is_idle: bool) -> bool {
         for node in 1..=self.roster.spare() {
-            self.host(node).has_news = true;
-            self.judge(node, 0);
+            self.host(node).has_partition_output = true;
+            self.check_node(node, 0);
         }
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
         let all_run = present.is_subset(&self.running().collect());

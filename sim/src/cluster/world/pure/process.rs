@@ -57,16 +57,16 @@ pub(super) struct Process<M> {
     /// The last sender that was announced to the node.
     pub(super) announced: Option<Sender>,
     /// The last lineage of a peer that was announced to it.
-    pub(super) stamp: Option<Lineage>,
+    pub(super) lineage: Option<Lineage>,
     /// The job that has the state machine, until it runs.
     job: Option<NodeJob>,
     /// Whether the driver omits what the guide calls optional, and delays what it may.
     pub(super) is_lax: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
-    pub(super) leaves_by: Option<u64>,
+    pub(super) shutdown_deadline: Option<u64>,
     last_request: RequestId,
     /// Gossip requests that the node has not responded to.
-    pub(super) asked: SortedMap<CallId, Requester>,
+    pub(super) gossip_requests: SortedMap<CallId, Requester>,
     last_call: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dials: BTreeSet<Address>,
@@ -123,12 +123,12 @@ impl<M: StateMachine> Process<M> {
             requests: SortedMap::new(),
             claims: Claims::default(),
             announced: None,
-            stamp: None,
+            lineage: None,
             job: None,
             is_lax: false,
-            leaves_by: None,
+            shutdown_deadline: None,
             last_request: RequestId::default(),
-            asked: SortedMap::new(),
+            gossip_requests: SortedMap::new(),
             last_call: 0,
             dials: BTreeSet::new(),
             links: SortedMap::new(),
@@ -139,7 +139,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted or a job has its state
     /// machine. Returns the length of the image in bytes.
-    pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
+    pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
         let Program::Present(driven) = &mut self.program else { return 0 };
         let node = &mut driven.machine;
         if self.job.is_some() {
@@ -219,7 +219,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Returns the replicas of a node that runs an earlier release.
-    pub(super) fn shown_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
+    pub(super) fn released_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
         let Program::Released(released) = &self.program else { return Vec::new() };
         let state = |replica: &protocol::Replica| {
             let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
@@ -332,7 +332,7 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn has_stopped(&self, now: u64) -> bool {
         match &self.program {
             Program::Present(driven) => driven.stop.is_some(),
-            Program::Released(_) => self.leaves_by.is_some_and(|until| until <= now),
+            Program::Released(_) => self.shutdown_deadline.is_some_and(|until| until <= now),
         }
     }
 
@@ -356,9 +356,9 @@ impl<M: StateMachine> Process<M> {
 
     /// Runs that job, for at most `count` entries or queries.
     pub(super) fn run_job(&mut self, count: u64) -> Option<NodeInput> {
-        let mut further = 1..count;
+        let mut remaining_steps = 1..count;
         let Program::Present(driven) = &mut self.program else { return None };
-        Some(driven.machine.run_local(self.job.take()?, || further.next().is_some()))
+        Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
@@ -396,9 +396,9 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Assigns an ID to a gossip request and records its sender.
-    pub(super) fn owe(&mut self, asker: Requester) -> CallId {
+    pub(super) fn admit_gossip_request(&mut self, requester: Requester) -> CallId {
         self.last_call += 1;
-        self.asked.insert(CallId(self.last_call), asker);
+        self.gossip_requests.insert(CallId(self.last_call), requester);
         CallId(self.last_call)
     }
 }

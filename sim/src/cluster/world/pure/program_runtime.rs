@@ -75,11 +75,11 @@ impl SimulatedTransport for Transport {
     fn ask(&self, to: &PeerName, request: Request, connected_by: Instant) -> BoxFuture<Outcome> {
         let (reply_to, receiver) = oneshot::channel();
         if !self.is_closed.load(Ordering::Relaxed) {
-            let mut mail = lock(&self.outbox.0);
-            mail.requests += 1;
-            let attempt = Attempt::new(self.client, mail.requests, 1, Address::of(to).node);
+            let mut queues = lock(&self.outbox.0);
+            queues.requests += 1;
+            let attempt = Attempt::new(self.client, queues.requests, 1, Address::of(to).node);
             let attempt = Attempt { sender: self.sender, ..attempt };
-            mail.unsent.push(UnsentRequest { attempt, request, connected_by, reply_to });
+            queues.unsent.push(UnsentRequest { attempt, request, connected_by, reply_to });
         }
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
@@ -93,11 +93,11 @@ impl SimulatedTransport for Transport {
 
 impl WorkloadEnvironment for Outbox {
     fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
-        let mut mail = lock(&self.0);
-        let client = FIRST_CLIENT + mail.clients;
-        mail.clients += 1;
+        let mut queues = lock(&self.0);
+        let client = FIRST_CLIENT + queues.clients;
+        queues.clients += 1;
         // Each client begins with another node.
-        let count = to_u64(mail.ids.len());
+        let count = to_u64(queues.ids.len());
         let all = (0..count).map(|step| Names::default().own((client + step) % count + 1).name());
         let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
         let credentials = credentials(holder, 0);

@@ -59,7 +59,7 @@ impl<A: Application> World<A> {
     }
 
     /// Passes the outcome of a request to its program, at the next turn.
-    pub(super) fn program_hears(&mut self, attempt: Attempt, outcome: Outcome) {
+    pub(super) fn on_program_outcome(&mut self, attempt: Attempt, outcome: Outcome) {
         let Some(programs) = &mut self.programs else { return };
         programs.arrived.push((attempt.request, outcome));
         let next = self.now / MILLISECOND + 1;
@@ -75,12 +75,14 @@ impl<A: Application> World<A> {
         let Some(mut programs) = self.programs.take_if(|programs| programs.due == now) else { return };
         self.stage.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
-        for act in self.stage.take_acts() {
-            if let WorkloadEvent::BackedUp(file, report) = &act {
+        for event in self.stage.take_acts() {
+            if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
             }
-            if let Some((host, order)) = act.record(&mut self.checkers, &mut self.effects, &mut self.marks) {
-                self.carry_out(host, order);
+            if let Some((host, command)) =
+                event.record(&mut self.checkers, &mut self.effects, &mut self.marks)
+            {
+                self.carry_out(host, command);
                 for (host, id) in (1..).zip(&mut lock(&programs.outbox.0).ids) {
                     *id = self.roster.id(host);
                 }

@@ -17,9 +17,9 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
 /// Time after which a connection without contact breaks, in nanoseconds.
-pub(super) const IDLE: u64 = 2000 * MILLISECOND;
+pub(super) const IDLE_TIMEOUT: u64 = 2000 * MILLISECOND;
 /// Delays after which a lost packet is sent again, in milliseconds.
-const RETRANSMISSIONS: [u64; 4] = [0, 100, 300, 700];
+const RETRANSMISSION_DELAYS: [u64; 4] = [0, 100, 300, 700];
 
 /// While the network has a fault, the stream of one in this many commands stalls.
 const STALL_IN: u64 = 16;
@@ -39,32 +39,35 @@ impl<A: Application> World<A> {
     }
 
     /// Decides the fate of a request or a reply whose last byte leaves at a time.
-    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, carried: LinkMessage) {
-        let length = || to_usize(carried.length());
-        let arrival = RETRANSMISSIONS
+    pub(super) fn deliver_client_message(&mut self, path: (u64, u64), at: u64, message: LinkMessage) {
+        let length = || to_usize(message.length());
+        let arrival = RETRANSMISSION_DELAYS
             .iter()
-            .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
+            .find_map(|delay| Some(self.arrival_time(path, at, length)? + delay * MILLISECOND));
         // A connection does not outlast a lasting fault of its host, and a paused process accepts no other.
-        let has_lasted = self.now >= self.scenario.shape.faults_until * MILLISECOND;
+        let is_lasting_fault = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let (_, to) = path;
         let arrival = if to != CLIENT_HOST && self.stays_paused(to) { None } else { arrival };
-        let stall = self.stall(&carried);
-        match (carried, arrival) {
-            (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
+        let stall = self.stall_time(&message);
+        match (message, arrival) {
+            (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.break_connection(attempt, stall),
             (LinkMessage::Request(attempt, request, _), Some(at)) => {
                 self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
             }
             (LinkMessage::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
             }
-            (LinkMessage::Request(attempt, _, by), None)
-                if has_lasted || !self.connected.contains(&(attempt.client, attempt.node)) =>
+            (LinkMessage::Request(attempt, _, deadline), None)
+                if is_lasting_fault || !self.connected.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
-                self.queue.push(by.clamp(self.now, self.now + IDLE), Event::Answer { attempt, outcome });
+                self.queue.push(
+                    deadline.clamp(self.now, self.now + IDLE_TIMEOUT),
+                    Event::Answer { attempt, outcome },
+                );
             }
             (LinkMessage::Request(attempt, ..) | LinkMessage::Reply(attempt, _), None) => {
-                self.connection_breaks(attempt, IDLE)
+                self.break_connection(attempt, IDLE_TIMEOUT)
             }
             (LinkMessage::Message(..), _) => unreachable!("messages between nodes are not sent again"),
         }
@@ -77,8 +80,8 @@ impl<A: Application> World<A> {
 
     /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
     /// such a stream is lost.
-    fn stall(&mut self, carried: &LinkMessage) -> u64 {
-        let attempt = match carried {
+    fn stall_time(&mut self, message: &LinkMessage) -> u64 {
+        let attempt = match message {
             LinkMessage::Request(attempt, request, _)
                 if matches!(request, Request::Propose(_)) || request.is_of_records() =>
             {
@@ -95,36 +98,36 @@ impl<A: Application> World<A> {
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
             && self.choices.stream(Draw::Stall, key).chance(1, STALL_IN);
-        if stalls { self.pause(key, 20, 500) } else { 0 }
+        if stalls { self.random_delay(key, 20, 500) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
-    fn connection_breaks(&mut self, attempt: Attempt, after: u64) {
+    fn break_connection(&mut self, attempt: Attempt, after: u64) {
         self.connected.remove(&(attempt.client, attempt.node));
         let outcome = Err(Failure::Lost("the connection broke".to_owned()));
         self.queue.push(self.now + after, Event::Answer { attempt, outcome });
     }
 
     /// Lets a client learn that the node of its request has closed the connection.
-    pub(super) fn connection_breaks_soon(&mut self, attempt: Attempt) {
-        let delay = self.pause(client_key(attempt.client), 1, 80);
-        self.connection_breaks(attempt, delay);
+    pub(super) fn break_connection_soon(&mut self, attempt: Attempt) {
+        let delay = self.random_delay(client_key(attempt.client), 1, 80);
+        self.break_connection(attempt, delay);
     }
 
     /// Lets a client learn that no process listens at the address of its request.
     fn refuse_connection(&mut self, attempt: Attempt) {
-        let delay = self.pause(client_key(attempt.client), 1, 100);
+        let delay = self.random_delay(client_key(attempt.client), 1, 100);
         let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
         self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
     }
 
-    pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
+    pub(super) fn on_request(&mut self, node: u64, attempt: Attempt, request: Request) {
         // The operator has taken lost nodes out of the clients' reach.
         if self.roster.has_returned(node) {
             self.checkers.exempt(Exemption::LostNodesUnreachable);
             return self.refuse_connection(attempt);
         }
-        let Some(process) = &mut self.hosts[super::place(node)].process else {
+        let Some(process) = &mut self.hosts[super::index_of(node)].process else {
             return self.refuse_connection(attempt);
         };
         let id = process.admit(attempt);
@@ -136,11 +139,14 @@ impl<A: Application> World<A> {
             process.announced = Some(attempt.sender);
         }
         self.connected.insert((attempt.client, node));
-        if !self.aims.is_empty() && request.is_export() && self.strike(node, Transition::Backup, None) {
+        if !self.armed_faults.is_empty()
+            && request.is_export()
+            && self.trigger_targeted_faults(node, Transition::Backup, None)
+        {
             if let Some(process) = &mut self.host(node).process {
                 process.requests.remove(&id);
             }
-            self.connection_breaks_soon(attempt);
+            self.break_connection_soon(attempt);
         }
         self.marks.observe_request(&request);
         self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.request_id()));
@@ -151,9 +157,9 @@ impl<A: Application> World<A> {
     }
 
     /// Passes the reply of a node to the checkers and the client.
-    pub(super) fn replies(&mut self, node: u64, id: RequestId, reply: Reply) {
+    pub(super) fn send_reply(&mut self, node: u64, id: RequestId, reply: Reply) {
         let key = self.roster.id(node);
-        let Some(process) = &mut self.hosts[super::place(node)].process else { return };
+        let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let Some(attempt) = process.requests.remove(&id) else { return };
         for answer in process.claims.of_reply(id, &reply) {
             self.checkers.told(key, answer);

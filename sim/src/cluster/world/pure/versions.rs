@@ -27,7 +27,7 @@ impl<A: Application> World<A> {
 
     /// Checks whether a node runs an earlier release.
     pub(super) fn is_released(&self, node: u64) -> bool {
-        let host = &self.hosts[super::place(node)];
+        let host = &self.hosts[super::index_of(node)];
         host.process.as_ref().is_some_and(|process| process.node().is_none())
     }
 
@@ -45,29 +45,29 @@ impl<A: Application> World<A> {
         // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
         host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.
-        let found = match host.disk.look(&owner(node)) {
+        let found = match host.disk.read_copy(&owner(node)) {
             Ok(found) => found,
-            Err(error) => return self.refuses_to_start(node, &error.to_string()),
+            Err(error) => return self.on_start_refused(node, &error.to_string()),
         };
         self.checkers.started(node, &found);
         self.checkers.understands(node, release.feature_level);
         match release.start(config, seed, local, files, SEGMENT_BYTES) {
             Ok((released, turn)) => {
                 self.host(node).process = Some(Process::released(number, released, turn));
-                self.has_started(node, peers);
+                self.on_started(node, peers);
             }
             Err(Refusal::Removed) => self.roster.retire(node),
-            Err(Refusal::Outdated) => self.outdated(node),
+            Err(Refusal::Outdated) => self.on_outdated(node),
             // It may find a state that it cannot read before it finds the feature level.
             Err(Refusal::Other(_)) if self.checkers.feature_level() > release.feature_level => {
-                self.outdated(node);
+                self.on_outdated(node);
             }
-            Err(Refusal::Other(error)) => self.refuses_to_start(node, &error),
+            Err(Refusal::Other(error)) => self.on_start_refused(node, &error),
         }
     }
 
     /// Records that a node is too old to start. It starts again after its upgrade.
-    pub(super) fn outdated(&mut self, node: u64) {
+    pub(super) fn on_outdated(&mut self, node: u64) {
         reachable!(self.marks, Outdated);
         self.checkers.outdated(self.roster.id(node));
     }

@@ -14,14 +14,14 @@ use rivven_cluster::session::Proposal;
 
 use super::event::Event;
 use super::process::Process;
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::reachable;
 
 /// Shortest work that keeps a node busy, in nanoseconds. Shorter steps take no time.
-const SHORT: u64 = MILLISECOND;
+const BUSY_TIME_MIN: u64 = MILLISECOND;
 /// A node is descheduled after one in this many steps.
 const STALL_IN: u64 = 8;
 /// Maximum number of inputs in a batch, as in the driver.
@@ -30,25 +30,25 @@ const BATCH_MAX: usize = 1024;
 const BURST: u64 = 500;
 const BURST_INTERVAL: u64 = 30 * MILLISECOND;
 /// First request ID of the backlog. No client waits for the answers.
-const REQUESTS: u64 = 1 << 59;
+const FIRST_REQUEST_ID: u64 = 1 << 59;
 
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
-    pub(super) fn charge(&mut self, node: u64, effort: u64) {
+    pub(super) fn charge_effort(&mut self, node: u64, effort: u64) {
         self.checkers.works(self.roster.id(node), effort);
         let unit = saturating_u64(effort::UNIT.as_nanos());
         let work_time = effort.saturating_mul(unit);
-        let mut cost = if work_time >= SHORT { work_time } else { 0 };
-        let most = self.scenario.shape.stall_micros;
-        if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
-            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND);
+        let mut cost = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
+        let stall_micros_max = self.scenario.shape.stall_micros;
+        if stall_micros_max > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
+            cost += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND);
         }
         // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
         let lags = indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
-        let may_stall = most > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        if lags && may_stall && !self.leads(node) {
-            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND * 2);
+        let may_stall = stall_micros_max > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
+        if lags && may_stall && !self.is_leader(node) {
+            cost += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
         }
         if cost == 0 {
             return;
@@ -56,13 +56,13 @@ impl<A: Application> World<A> {
         let until = self.now + cost;
         let host = self.host(node);
         let Some(process) = host.process.as_ref().map(|process| process.number) else { return };
-        host.works_until = until;
+        host.busy_until = until;
         host.waiting.get_or_insert_default();
         self.queue.push(until, Event::Worked { node, process });
     }
 
     /// Resumes a node after its work, unless it has started more work since.
-    pub(super) fn has_worked(&mut self, node: u64, process: u64) {
+    pub(super) fn on_work_done(&mut self, node: u64, process: u64) {
         if self.host(node).runs(process) {
             self.resume(node);
         }
@@ -72,7 +72,7 @@ impl<A: Application> World<A> {
     pub(super) fn resume(&mut self, node: u64) {
         let now = self.now;
         let host = self.host(node);
-        if host.is_paused || host.works_until > now {
+        if host.is_paused || host.busy_until > now {
             return;
         }
         let mut batch = host.waiting.take().unwrap_or_default();
@@ -101,19 +101,19 @@ impl<A: Application> World<A> {
             return;
         }
         self.queue.push(self.now + BURST_INTERVAL, Event::Flood);
-        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.leads(*node)) else { return };
+        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.is_leader(*node)) else { return };
         for number in self.flooded..self.flooded + BURST {
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
-            let id = RequestId::new(REQUESTS + number);
+            let id = RequestId::new(FIRST_REQUEST_ID + number);
             self.feed(node, Input::Request { id, from: Caller::Client, request });
         }
         self.flooded += BURST;
         self.complete_step(node);
     }
 
-    pub(super) fn leads(&self, node: u64) -> bool {
-        let host = &self.hosts[place(node)];
+    pub(super) fn is_leader(&self, node: u64) -> bool {
+        let host = &self.hosts[index_of(node)];
         host.waiting.is_none()
             && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())
     }

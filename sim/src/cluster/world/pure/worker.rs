@@ -25,24 +25,24 @@ use crate::reachable;
 const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Longest time for which a program waits for an answer.
-const PATIENCE_MAX: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 impl<M: Default> Worker<M> {
-    pub(super) fn new(number: u64, choices: Stream, lifetime: Duration) -> Worker<M> {
+    pub(super) fn new(number: u64, rng: Stream, lifetime: Duration) -> Worker<M> {
         let ticket = Ticket { client: number, operation: 0 };
         let memory = M::default();
-        Worker { ticket, memory, choices, under_way: None, session: None, rests_until: 0, lifetime }
+        Worker { ticket, memory, rng, pending_call: None, session: None, next_call_at: 0, lifetime }
     }
 }
 
 impl<M> Worker<M> {
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_none()
+        self.pending_call.is_none()
     }
 
     /// Returns the ID of the pending request. Its lowest bit is set if it opens or renews the session.
     fn request(&self) -> u64 {
-        let is_opening = self.under_way.as_ref().is_some_and(|under_way| under_way.is_opening);
+        let is_opening = self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening);
         self.ticket.operation << 1 | u64::from(is_opening)
     }
 
@@ -57,9 +57,9 @@ impl<M> Worker<M> {
 
     /// Returns the request that sends a command, or opens or renews a session for it.
     fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
-        let renews = has_faults && self.choices.chance(1, 8);
+        let renews = has_faults && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
-        let Some(PendingCall { call, is_opening, until, .. }) = &mut self.under_way else {
+        let Some(PendingCall { call, is_opening, until, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
         };
         let command = self.ticket.wrap(call.bytes());
@@ -82,57 +82,57 @@ impl<M> Worker<M> {
 
 impl<A: Application> World<A> {
     /// Lets a program send its next call, or cancel the present one. Returns when it wants to be woken.
-    pub(super) fn work(&mut self, place: usize, has_faults: bool, is_over: bool) -> u64 {
+    pub(super) fn run_worker(&mut self, index: usize, has_faults: bool, is_over: bool) -> u64 {
         let now = self.now;
         let at = self.instant();
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         let worker = &mut client.worker;
-        if let Some(under_way) = &worker.under_way {
-            if now < under_way.cancels_at {
-                return under_way.cancels_at;
+        if let Some(pending_call) = &worker.pending_call {
+            if now < pending_call.cancels_at {
+                return pending_call.cancels_at;
             }
             client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
             client.attempts.abandon(at);
-            let is_command = matches!(under_way.call, Call::Command(_)) && !under_way.is_opening;
+            let is_command = matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening;
             let outcome = if is_command {
                 Outcome::Unknown
             } else {
                 Outcome::Failed { reason: "the program did not want to wait".to_owned() }
             };
-            self.conclude(place, outcome);
-            return self.work(place, has_faults, is_over);
+            self.finish_call(index, outcome);
+            return self.run_worker(index, has_faults, is_over);
         }
         if let Some(until) = self.scenario.shape.rests_until(Traffic::Log, now / MILLISECOND) {
-            worker.rests_until = until * MILLISECOND;
+            worker.next_call_at = until * MILLISECOND;
         }
         if is_over {
             return u64::MAX;
         }
-        if now < worker.rests_until {
-            return worker.rests_until;
+        if now < worker.next_call_at {
+            return worker.next_call_at;
         }
         worker.ticket.operation += 1;
         // After the faults, each call must succeed. Before, some programs have a short timeout.
-        let is_hasty = has_faults && worker.choices.chance(1, 8);
-        let usual =
+        let has_short_timeout = has_faults && worker.rng.chance(1, 8);
+        let usual_timeout =
             if has_faults { self.scenario.shape.patience } else { self.scenario.shape.calm_patience() };
-        let patience = if is_hasty { worker.choices.between(5, 200) } else { usual };
-        let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.choices);
+        let timeout_millis = if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout };
+        let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
-        let cancels = has_faults && worker.choices.chance(1, 50);
-        let cancels_at = if cancels { now + worker.choices.between(1, 300) * MILLISECOND } else { u64::MAX };
-        let until = at + Duration::from_millis(patience);
-        worker.under_way = Some(PendingCall { call: call.clone(), is_opening: false, until, cancels_at });
+        let cancels = has_faults && worker.rng.chance(1, 50);
+        let cancels_at = if cancels { now + worker.rng.between(1, 300) * MILLISECOND } else { u64::MAX };
+        let until = at + Duration::from_millis(timeout_millis);
+        worker.pending_call = Some(PendingCall { call: call.clone(), is_opening: false, until, cancels_at });
         let input = match call {
             Call::Query(query) => {
                 ClientInput::Ask { id: worker.request(), request: Request::Query { query }, until }
             }
             Call::Command(_) => {
                 // After the faults, the program does not use a session that may end while it waits.
-                let numbers = worker.session.and_then(|session| client.machine.session(session));
-                let until = numbers.and_then(|numbers| numbers.time().until());
-                let lasts = until.is_some_and(|until| at + PATIENCE_MAX < until);
-                worker.command(lasts || has_faults, has_faults)
+                let session_state = worker.session.and_then(|session| client.machine.session(session));
+                let until = session_state.and_then(|session_state| session_state.time().until());
+                let outlasts_call = until.is_some_and(|until| at + CALL_TIMEOUT_MAX < until);
+                worker.command(outlasts_call || has_faults, has_faults)
             }
         };
         client.machine.handle(at, input);
@@ -140,9 +140,9 @@ impl<A: Application> World<A> {
     }
 
     /// Handles the end of a request of a program.
-    pub(super) fn call_is_done(&mut self, place: usize, id: u64, result: Result<Reply, ClientError>) {
+    pub(super) fn on_call_done(&mut self, index: usize, id: u64, result: Result<Reply, ClientError>) {
         let at = self.instant();
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         let worker = &mut client.worker;
         if worker.is_idle() || id != worker.request() {
             return;
@@ -171,14 +171,14 @@ impl<A: Application> World<A> {
                 }
             }
         };
-        self.conclude(place, outcome);
+        self.finish_call(index, outcome);
     }
 
     /// Records the outcome of a call, which may be unknown, and schedules the next one.
-    fn conclude(&mut self, place: usize, outcome: Outcome) {
+    fn finish_call(&mut self, index: usize, outcome: Outcome) {
         let now = self.now;
-        let worker = &mut self.clients[place].worker;
-        let Some(PendingCall { call, .. }) = worker.under_way.take() else { return };
+        let worker = &mut self.clients[index].worker;
+        let Some(PendingCall { call, .. }) = worker.pending_call.take() else { return };
         let ticket = worker.ticket;
         if let Outcome::Done { answer, .. } = &outcome {
             self.app.told(&mut worker.memory, &call, answer);
@@ -186,10 +186,12 @@ impl<A: Application> World<A> {
         let record =
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         self.trace.record(now, &record);
-        let (least, most) = self.scenario.shape.think;
-        let (least, most) = if worker.is_reader() { (least / 4, most / 4 + 1) } else { (least, most) };
+        let (millis_min, millis_max) = self.scenario.shape.think;
+        let (millis_min, millis_max) =
+            if worker.is_reader() { (millis_min / 4, millis_max / 4 + 1) } else { (millis_min, millis_max) };
         let pace = self.scenario.shape.pace_at(now / MILLISECOND);
-        worker.rests_until = now + pace * worker.choices.between(least * MILLISECOND, most * MILLISECOND);
+        worker.next_call_at =
+            now + pace * worker.rng.between(millis_min * MILLISECOND, millis_max * MILLISECOND);
         if let Outcome::Done { .. } = outcome {
             let shape = &self.scenario.shape;
             let phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;

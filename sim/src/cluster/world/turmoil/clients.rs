@@ -92,8 +92,8 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     tasks.spawn(Programs::of(&scenario, &app, &stage, &host).run());
     for number in 1..=shape.clients {
         let seed = seed.child("client", number);
-        let hasty = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
-        let patient = host.client(
+        let short_timeout_client = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let long_timeout_client = host.client(
             Caller::Client,
             Duration::from_millis(shape.calm_patience()),
             seed.child("patient", 0),
@@ -102,7 +102,10 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
         let history = Arc::clone(&history);
         let trace = Arc::clone(&trace);
         let actor = stage.actor(&host, seed);
-        tasks.spawn(Worker { number, app, hasty, patient, history, trace, actor }.run(seed));
+        tasks.spawn(
+            Worker { number, app, short_timeout_client, long_timeout_client, history, trace, actor }
+                .run(seed),
+        );
     }
     if shape.has_noisy_neighbor {
         let actor = stage.actor(&host, seed);

@@ -16,8 +16,8 @@ use rivven_cluster::quic::{LaunchError, NodeBuilder, RaftNode, RaftNodeError};
 use tokio::sync::Notify;
 
 use super::clients::embedded_actor;
+use super::recorder::Recorder;
 use super::shared::{Installation, Shared, host_name};
-use super::witness::Witness;
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Exemption, Rule};
@@ -58,16 +58,16 @@ pub(super) async fn run_node(
     let hardware = &installation.hardware;
     let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_millis());
     tokio::time::sleep(Duration::from_millis(arrives)).await;
-    let mut pauses = shared.site.seed.stream("supervisor", host);
+    let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
         let exit = hardware.turnstile.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
-        let is_troubled = disk_faults.causes_errors();
+        let has_disk_fault = disk_faults.causes_errors();
         match exit.unwrap_or_else(|exit| exit) {
             Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
-            Exit::Refused(refusal) if !is_troubled => {
+            Exit::Refused(refusal) if !has_disk_fault => {
                 let mut roster = lock(&shared.roster);
                 roster.retire(host);
                 lock(&shared.site.checkers).refuses_to_start(roster.id(host), &refusal);
@@ -81,7 +81,7 @@ pub(super) async fn run_node(
         }
         hardware
             .cut(Cut::Killed, shared.site.seed.stream("halt", process_key(host, *lock(&hardware.started))));
-        tokio::time::sleep(Duration::from_millis(pauses.between(100, 1000))).await;
+        tokio::time::sleep(Duration::from_millis(rng.between(100, 1000))).await;
     }
     core::future::pending().await
 }
@@ -116,7 +116,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let config = config_of(&shared, host);
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
-    parts.storage.draw_runtime(&hardware.turnstile);
+    parts.storage.choose_runtime(&hardware.turnstile);
     let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
     let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
     let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
@@ -128,7 +128,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let release = lock(&shared.roster).release(host, sim_millis());
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
-    let observers = (probe, Witness::new(id, shared.clone()));
+    let observers = (probe, Recorder::new(id, shared.clone()));
     let sockets = shared.site.client_sockets(host, &hardware, seed);
     let operator = shared.renewals.credentials(Caller::Operator);
     let turnstile = hardware.turnstile.clone();
@@ -155,8 +155,9 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let renewal = shared.renewals.follow(holder, node.certificate_reloader().clone(), seed);
     let embedder = (shared.site.shape.has_embedder && shared.app.coordinates())
         .then(|| Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, past));
-    let drops = shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
-    let ended = serve(node, embedder, &stop, renewal, drops).await;
+    let drops_node =
+        shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
+    let ended = serve(node, embedder, &stop, renewal, drops_node).await;
     check_end(&shared.site.checkers, host, watched).await;
     Ok(match ended {
         Some(Ok(())) => Exit::ShutDown,
@@ -171,9 +172,9 @@ async fn serve(
     mut embedder: Option<Embedder>,
     stop: &Notify,
     renewal: impl Future<Output = ()>,
-    drops: bool,
+    drops_node: bool,
 ) -> Option<Result<(), RaftNodeError>> {
-    let works = async {
+    let embedder_work = async {
         match &mut embedder {
             Some(embedder) if node.wait_ready().await.is_ok() => embedder.work().await,
             Some(_) | None => core::future::pending().await,
@@ -184,9 +185,9 @@ async fn serve(
         ended = node.stopped() => return Some(ended),
         () = stop.notified() => {}
         () = renewal => unreachable!("it waits for ever"),
-        () = works => unreachable!("it waits for ever"),
+        () = embedder_work => unreachable!("it waits for ever"),
     }
-    if drops {
+    if drops_node {
         return None;
     }
     Some(match embedder {
@@ -248,7 +249,7 @@ fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError
             // The supervisor restarts the node until it starts with the later version.
             StartError::Outdated(_) => checkers.outdated(roster.id(host)),
             StartError::OtherRules(_) => {
-                checkers.lacks_rules(roster.id(host), roster.went_back(host, sim_millis()), &text)
+                checkers.lacks_rules(roster.id(host), roster.was_downgraded(host, sim_millis()), &text)
             }
             StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
             _ => return Exit::Refused(text),

@@ -6,14 +6,14 @@
 
 mod clients;
 mod host;
+mod host_commands;
 mod neighbor;
 mod operations;
-mod orders;
 mod phases;
+mod recorder;
 mod renewal;
 mod run;
 mod shared;
-mod witness;
 mod worker;
 
 pub use self::run::run;

@@ -17,18 +17,18 @@ use crate::kit::runtime::MILLISECOND;
 
 impl Run {
     /// Empties the data directory of each initial member that keeps the cluster from forming.
-    pub(super) fn help_to_form(&mut self, sim: &mut Sim<'_>) {
-        let founders = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
-        for node in founders {
+    pub(super) fn unblock_bootstrap(&mut self, sim: &mut Sim<'_>) {
+        let initial_members = lock(&self.shared.site.checkers).stuck_founders(&self.scenario.shape, self.now);
+        for node in initial_members {
             self.crash(sim, node, Cut::Killed);
             lock(&self.hardware(node).disk).empty();
             lock(&self.shared.site.checkers).disk_emptied(node);
-            self.return_soon(node);
+            self.restart_soon(node);
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
-    pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, place: usize, fault: &Fault) {
+    pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, fault_index: usize, fault: &Fault) {
         match fault {
             Fault::Recovery { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.operation.has_begun = true;
@@ -42,12 +42,12 @@ impl Run {
                     Some(Err(error)) => lock(&self.shared.site.checkers).cannot_operate(*node, &error),
                     None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
                 }
-                self.return_soon(*node);
+                self.restart_soon(*node);
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
-                self.operation.founder = Some(place);
+                self.operation.initial_member_fault = Some(fault_index);
             }
-            Fault::TwoNames => lock(&self.shared.site.wires.names).are_two = true,
+            Fault::TwoNames => lock(&self.shared.site.wires.names).use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.crash(sim, node, Cut::Killed);
@@ -82,15 +82,15 @@ impl Run {
                 self.continue_alone(*node, window, held);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.operation.founder = None;
+                self.operation.initial_member_fault = None;
                 lock(&self.shared.site.checkers).founder_was_reachable(*node);
             }
-            Fault::TwoNames => lock(&self.shared.site.wires.names).are_two = false,
+            Fault::TwoNames => lock(&self.shared.site.wires.names).use_aliases = false,
             Fault::Relocation => {
                 lock(&self.shared.site.wires.names).have_moved = true;
                 lock(&self.shared.site.node_faults).count_operation(FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
-                    self.return_soon(node);
+                    self.restart_soon(node);
                 }
             }
             _ => {}
@@ -99,7 +99,9 @@ impl Run {
 
     /// Replaces the disk of the founder once all nodes are voters, so that a majority remains without it.
     pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
-        let Some(window) = self.operation.founder.map(|place| self.scenario.faults[place].clone()) else {
+        let Some(window) =
+            self.operation.initial_member_fault.map(|fault_index| self.scenario.faults[fault_index].clone())
+        else {
             return;
         };
         let all = to_usize(self.scenario.shape.nodes);
@@ -111,12 +113,12 @@ impl Run {
             return;
         }
         let Some(node) = window.fault.target() else { return };
-        self.operation.founder = None;
+        self.operation.initial_member_fault = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
             lock(&self.shared.site.checkers).suspect(node);
-            let set_aside = lock(&self.hardware(node).disk).set_aside();
-            if let Err(error) = set_aside {
+            let quarantine = lock(&self.hardware(node).disk).quarantine();
+            if let Err(error) = quarantine {
                 lock(&self.shared.site.checkers).cannot_operate(node, &error.into());
             }
         } else {
@@ -126,7 +128,7 @@ impl Run {
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
         // This is the worst case: with a new key, the founder cannot reset the connections that its peers still use.
         *lock(&self.installation(node).certificate) += 1;
-        self.returning.insert(node, self.now + 1);
+        self.pending_restarts.insert(node, self.now + 1);
     }
 
     /// Returns the application, and the release that is installed on a host.
@@ -148,14 +150,14 @@ impl Run {
         let read = held.and_then(|held| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
-            Ok((disk.rows_apart_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
+            Ok((disk.rows_not_from_log(binary, &held)?, held, disk.read_all(&owner(node))?))
         });
         match read {
             Ok((rows, held, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
                 lock(&self.shared.site.checkers).adopts_rows(&self.shared.app, rows, &durable);
                 lock(&self.shared.site.checkers).continues_alone(node, &held, &durable);
-                self.return_soon(node);
+                self.restart_soon(node);
             }
             Err(error) => lock(&self.shared.site.checkers).cannot_operate(node, &error),
         }

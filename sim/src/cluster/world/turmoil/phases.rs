@@ -6,14 +6,14 @@ use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::run::Run;
-use crate::cluster::world::phases::INTERVAL;
+use crate::cluster::world::phases::CHECK_INTERVAL;
 
 impl Run {
     /// Ends the present quiet phase if its work is done.
     pub(super) fn end_phase(&mut self) {
         let shape = &mut self.scenario.shape;
         let is_quiet = (shape.faults_until..shape.work_until).contains(&self.now);
-        if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(INTERVAL) {
+        if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(CHECK_INTERVAL) {
             return;
         }
         let planned = shape.quorum_until;
@@ -32,7 +32,8 @@ impl Run {
     /// Checks whether the run is over: a rule is broken, or the workload has ended and every node has caught up.
     pub(super) fn is_over(&mut self, sim: &mut Sim<'_>) -> bool {
         let has_failed = lock(&self.shared.site.checkers).has_failed();
-        if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(INTERVAL) {
+        if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL)
+        {
             return has_failed;
         }
         let present = self.present();

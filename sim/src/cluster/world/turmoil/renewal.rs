@@ -16,7 +16,7 @@ use crate::cluster::world::hosts::clock::{WALL, sim_millis};
 use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
-const LATE_MAX: u64 = 300;
+const RENEWAL_DELAY_MAX: u64 = 300;
 
 /// The renewals of one run. Times are in milliseconds.
 #[derive(Clone, Copy)]
@@ -39,10 +39,10 @@ impl Renewals {
     pub(super) fn of(shape: &Shape) -> Renewals {
         // Among faults, connections break before and after each step. Without any, each call is checked.
         let begins = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
-        let pause = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
+        let interval = (shape.faults_until / 4).max(if begins > 0 { 2000 } else { 0 });
         let period = u64::from(shape.certificate_seconds) / 2 * 1000;
         Renewals {
-            steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * pause)),
+            steps: shape.renews_certificates.then(|| [1, 2, 3].map(|step| begins + step * interval)),
             period: (period > 0).then_some(period),
             lapse: shape
                 .certificate_lapse()
@@ -58,7 +58,7 @@ impl Renewals {
     pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
         let holder = holder.into();
         let now = sim_millis();
-        let of = |issuer| match self.expiry(holder, now) {
+        let issued_by = |issuer| match self.expiry(holder, now) {
             None => credentials(holder, issuer),
             Some(expiry) => {
                 let expiry = UNIX_EPOCH
@@ -67,10 +67,10 @@ impl Renewals {
             }
         };
         match self.steps.into_iter().flatten().filter(|at| *at <= now).count() {
-            0 => of(0),
-            1 => of(0).trusting(&credentials(holder, 1)),
-            2 => of(1).trusting(&credentials(holder, 0)),
-            _ => of(1),
+            0 => issued_by(0),
+            1 => issued_by(0).trusting(&credentials(holder, 1)),
+            2 => issued_by(1).trusting(&credentials(holder, 0)),
+            _ => issued_by(1),
         }
     }
 
@@ -88,7 +88,7 @@ impl Renewals {
 
     /// Replaces the credentials a little after each time at which they change. Never returns.
     pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
-        let late = seed.stream("new certificates", 0).below(LATE_MAX);
+        let delay = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MAX);
         loop {
             let regular = self.period.map(|period| (sim_millis() / period + 1) * period);
             let lapse = self.lapse.into_iter().flat_map(|lapse| [lapse.expires_at, lapse.renews_at]);
@@ -96,7 +96,7 @@ impl Renewals {
             let Some(next) = times.filter(|at| *at > sim_millis()).min() else {
                 return core::future::pending().await;
             };
-            tokio::time::sleep(Duration::from_millis(next + late - sim_millis())).await;
+            tokio::time::sleep(Duration::from_millis(next + delay - sim_millis())).await;
             if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");
             }

@@ -35,7 +35,7 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
-const PATIENCE: u64 = 200;
+const WRITE_WAIT_MAX: u64 = 200;
 
 /// Runs a scenario with a tick of one millisecond.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
@@ -48,20 +48,20 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
 /// A scheduled step of the plan of faults.
 struct Switch {
     at: u64,
-    place: usize,
+    fault_index: usize,
     change: Change,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Change {
-    Copies,
-    Begins,
-    Ends,
+    CopyDisk,
+    Begin,
+    End,
 }
 
 /// A power loss that waits for a write.
 struct PendingCrash {
-    place: usize,
+    fault_index: usize,
     since: u64,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Operation {
     pub(super) has_begun: bool,
     pub(super) backup: Option<Copy>,
     /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
-    pub(super) founder: Option<usize>,
+    pub(super) initial_member_fault: Option<usize>,
 }
 
 pub(super) struct Run {
@@ -84,7 +84,7 @@ pub(super) struct Run {
     /// Nodes that are about to lose power.
     pending_crash: SortedMap<u64, PendingCrash>,
     /// Nodes that restart soon, with the time of the restart.
-    pub(super) returning: SortedMap<u64, u64>,
+    pub(super) pending_restarts: SortedMap<u64, u64>,
     images: SortedMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
@@ -137,7 +137,7 @@ impl Run {
             hosts,
             switches: switches(&scenario.faults),
             pending_crash: SortedMap::new(),
-            returning: SortedMap::new(),
+            pending_restarts: SortedMap::new(),
             images: SortedMap::new(),
             operation: Operation::default(),
             phases: Phases::default(),
@@ -193,7 +193,7 @@ impl Run {
         }
         let marks = &self.shared.site.marks;
         for tape in lock(&self.shared.tapes).drain(..) {
-            Flights::of(self.shared.site.seed).judge(tape, &mut checkers, &mut lock(marks));
+            Flights::of(self.shared.site.seed).check(tape, &mut checkers, &mut lock(marks));
         }
         self.undecided =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
@@ -213,24 +213,26 @@ impl Run {
     }
 
     fn switch_faults(&mut self, sim: &mut Sim<'_>) {
-        while let Some(Switch { place, change, .. }) = self.switches.pop_if(|switch| switch.at <= self.now) {
-            let window = self.scenario.faults[place].clone();
-            if change == Change::Copies {
+        while let Some(Switch { fault_index, change, .. }) =
+            self.switches.pop_if(|switch| switch.at <= self.now)
+        {
+            let window = self.scenario.faults[fault_index].clone();
+            if change == Change::CopyDisk {
                 if let Some(node) = window.fault.target() {
                     let image = lock(&self.hardware(node).disk).image();
-                    self.images.insert(place, image);
+                    self.images.insert(fault_index, image);
                 }
                 continue;
             }
-            let begins = change == Change::Begins;
+            let begins = change == Change::Begin;
             self.shared.site.switch(self.now, &window, begins);
-            if begins { self.begin(sim, place, &window) } else { self.end(sim, &window) }
+            if begins { self.begin(sim, fault_index, &window) } else { self.end(sim, &window) }
         }
         self.carry_out_due_crashes(sim);
         self.continue_operation(sim);
-        self.help_to_form(sim);
+        self.unblock_bootstrap(sim);
         self.change_versions(sim);
-        for (node, _) in self.returning.extract_if(.., |_, at| *at <= self.now) {
+        for (node, _) in self.pending_restarts.extract_if(.., |_, at| *at <= self.now) {
             sim.bounce(host_name(node));
         }
     }
@@ -239,11 +241,11 @@ impl Run {
         clippy::wildcard_enum_match_arm,
         reason = "`network_faults` has those of the network, and slow disks ask"
     )]
-    fn begin(&mut self, sim: &mut Sim<'_>, place: usize, window: &Window) {
+    fn begin(&mut self, sim: &mut Sim<'_>, fault_index: usize, window: &Window) {
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.pending_crash.insert(*node, PendingCrash { place, since: self.now });
+                self.pending_crash.insert(*node, PendingCrash { fault_index, since: self.now });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -260,7 +262,7 @@ impl Run {
             }
             Fault::OldDisk { node, .. } => {
                 self.crash(sim, *node, Cut::Killed);
-                let Some(image) = self.images.remove(&place) else { return };
+                let Some(image) = self.images.remove(&fault_index) else { return };
                 if lock(&self.hardware(*node).disk).replace(image) {
                     lock(&self.shared.site.checkers).roll_back(*node);
                     self.count_effect(*node, kind);
@@ -287,11 +289,11 @@ impl Run {
                 self.hardware(*node).switch_disk_fault(&window.fault, true, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                let by = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
-                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = Some(by));
+                let shift = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
+                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = Some(shift));
             }
             // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
-            _ => self.begin_operation(sim, place, &window.fault),
+            _ => self.begin_operation(sim, fault_index, &window.fault),
         }
     }
 
@@ -321,7 +323,7 @@ impl Run {
                 if lock(&self.shared.site.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, Cut::Killed);
-                    self.return_soon(*node);
+                    self.restart_soon(*node);
                 }
             }
             _ => self.end_operation(sim, window),
@@ -335,16 +337,17 @@ impl Run {
     /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
     /// harm, but not for long.
     fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
-        let is_due =
-            |node: u64, since: u64| lock(&self.hardware(node).disk).is_busy() || self.now >= since + PATIENCE;
+        let is_due = |node: u64, since: u64| {
+            lock(&self.hardware(node).disk).is_busy() || self.now >= since + WRITE_WAIT_MAX
+        };
         let pending_crash = self.pending_crash.iter();
         let due: Vec<(u64, usize)> = pending_crash
             .filter(|(node, crash)| is_due(**node, crash.since))
-            .map(|(node, crash)| (*node, crash.place))
+            .map(|(node, crash)| (*node, crash.fault_index))
             .collect();
-        for (node, place) in due {
-            let fault = self.scenario.faults[place].fault.clone();
-            if let InterruptedWrite::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
+        for (node, fault_index) in due {
+            let fault = self.scenario.faults[fault_index].fault.clone();
+            if let InterruptedWrite::Lost { is_typical: true } = self.crash(sim, node, fault.power_cut()) {
                 self.count_effect(node, fault.kind());
             }
         }
@@ -352,7 +355,7 @@ impl Run {
 
     /// Ends the process of a host. Returns what happened to the write in progress.
     pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> InterruptedWrite {
-        self.returning.remove(&node);
+        self.pending_restarts.remove(&node);
         self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();
         let key = process_key(node, *lock(&hardware.started));
@@ -366,8 +369,8 @@ impl Run {
     }
 
     /// Schedules the restart of a node's host in 100 ms.
-    pub(super) fn return_soon(&mut self, node: u64) {
-        self.returning.insert(node, self.now + 100);
+    pub(super) fn restart_soon(&mut self, node: u64) {
+        self.pending_restarts.insert(node, self.now + 100);
     }
 
     pub(super) fn hardware(&self, node: u64) -> &Hardware {
@@ -403,12 +406,16 @@ impl Run {
 /// Returns all steps of the plan, in reverse order.
 fn switches(faults: &[Window]) -> Vec<Switch> {
     let mut switches = Vec::new();
-    for (place, window) in faults.iter().enumerate() {
+    for (fault_index, window) in faults.iter().enumerate() {
         if let Fault::OldDisk { age, .. } = &window.fault {
-            switches.push(Switch { at: window.begins.saturating_sub(*age), place, change: Change::Copies });
+            switches.push(Switch {
+                at: window.begins.saturating_sub(*age),
+                fault_index,
+                change: Change::CopyDisk,
+            });
         }
-        switches.push(Switch { at: window.begins, place, change: Change::Begins });
-        switches.push(Switch { at: window.ends, place, change: Change::Ends });
+        switches.push(Switch { at: window.begins, fault_index, change: Change::Begin });
+        switches.push(Switch { at: window.ends, fault_index, change: Change::End });
     }
     // The last one is the next. Of several at the same time, the one that was planned first comes first.
     switches.reverse();

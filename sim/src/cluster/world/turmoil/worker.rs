@@ -22,9 +22,9 @@ pub(super) struct Worker {
     pub(super) number: u64,
     pub(super) app: DefaultApp,
     /// The client during the faults, with a short timeout.
-    pub(super) hasty: Client,
+    pub(super) short_timeout_client: Client,
     /// The client after the faults, with a long timeout.
-    pub(super) patient: Client,
+    pub(super) long_timeout_client: Client,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) trace: Arc<Mutex<Trace>>,
     pub(super) actor: Actor,
@@ -33,7 +33,7 @@ pub(super) struct Worker {
 impl Worker {
     /// Sends calls until the workload ends.
     pub(super) async fn run(self, seed: Seed) {
-        let mut choices = seed.stream("workload", self.number);
+        let mut rng = seed.stream("workload", self.number);
         let mut memory = Default::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let mut session = None;
@@ -45,14 +45,14 @@ impl Worker {
                 was_calm = is_calm;
                 session = None;
             }
-            let client = if is_calm { &self.patient } else { &self.hasty };
+            let client = if is_calm { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
-            let call = self.app.call(&mut memory, ticket, &mut choices);
+            let call = self.app.call(&mut memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
             let cancels = self.actor.fails_one_in(50);
-            let patience = if cancels { choices.between(1, 300) } else { u64::from(u32::MAX) };
+            let timeout_millis = if cancels { rng.between(1, 300) } else { u64::from(u32::MAX) };
             let called = carry_out(client, ticket, &call, &mut session, lifetime);
-            let outcome = match (timeout(Duration::from_millis(patience), called).await, &call) {
+            let outcome = match (timeout(Duration::from_millis(timeout_millis), called).await, &call) {
                 (Ok(outcome), _) => outcome,
                 (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
                 (Err(_), Call::Command(_)) => Outcome::Unknown,
@@ -60,15 +60,15 @@ impl Worker {
             if let Outcome::Done { answer, .. } = &outcome {
                 self.app.told(&mut memory, &call, answer);
             }
-            self.conclude(ticket, outcome);
-            let (least, most) = self.actor.shape().think;
+            self.finish_call(ticket, outcome);
+            let (millis_min, millis_max) = self.actor.shape().think;
             let pace = self.actor.shape().pace_at(self.actor.millis_elapsed());
-            tokio::time::sleep(Duration::from_millis(pace * choices.between(least, most))).await;
+            tokio::time::sleep(Duration::from_millis(pace * rng.between(millis_min, millis_max))).await;
             self.actor.rest(Traffic::Log).await;
         }
     }
 
-    fn conclude(&self, ticket: Ticket, outcome: Outcome) {
+    fn finish_call(&self, ticket: Ticket, outcome: Outcome) {
         let record =
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         lock(&self.trace).record(sim_nanos(), &record);

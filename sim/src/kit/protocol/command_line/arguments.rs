@@ -59,8 +59,8 @@ pub(super) fn commands() -> Command {
 }
 
 /// Returns the value of an optional argument that names a file.
-pub(super) fn path<'a>(given: &'a ArgMatches, name: &str) -> Option<&'a Path> {
-    given.get_one(name).map(PathBuf::as_path)
+pub(super) fn path<'a>(matches: &'a ArgMatches, name: &str) -> Option<&'a Path> {
+    matches.get_one(name).map(PathBuf::as_path)
 }
 
 pub(super) fn save(path: &Path, text: &str) -> Result<(), String> {

@@ -30,16 +30,16 @@ fn picture_of<P: Protocol>(
 pub(super) fn draw<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
-    given: &ArgMatches,
+    matches: &ArgMatches,
     program: &str,
 ) -> Result<bool, String> {
-    let events = to_usize(value::<u64>(given, "events"));
+    let events = to_usize(value::<u64>(matches, "events"));
     let (report, picture) = picture_of(protocol, scenario, events);
     let picture = lock(&picture);
     let all = picture.events();
-    let out = value::<PathBuf>(given, "out");
+    let out = value::<PathBuf>(matches, "out");
     let drawn = all.min(events.max(1));
-    let mut caption = caption(given, scenario, &report, program);
+    let mut caption = caption(matches, scenario, &report, program);
     if drawn < all {
         caption.about.push(format!("of {all} events the last {drawn} are drawn"));
     }
@@ -48,12 +48,12 @@ pub(super) fn draw<P: Protocol>(
     Ok(true)
 }
 
-fn caption(given: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
+fn caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
     let Scenario { seed, nodes, faults, .. } = scenario;
     let count = faults.len();
     let effective = report.effects.effective();
     let Report { simulated, requests, replies, violation, .. } = report;
-    let command = match path(given, "file") {
+    let command = match path(matches, "file") {
         Some(file) => format!("{program} replay {}", file.display()),
         None => format!("{program} run --seed {seed}"),
     };
@@ -67,13 +67,13 @@ fn caption(given: &ArgMatches, scenario: &Scenario, report: &Report, program: &s
 }
 
 /// Searches for the time from which a violation was inevitable, and prints the result. Returns true as [`draw`] does.
-pub(super) fn ask<P: Protocol + Sync>(
+pub(super) fn print_inevitable<P: Protocol + Sync>(
     protocol: &P,
     scenario: &Scenario,
-    given: &ArgMatches,
+    matches: &ArgMatches,
 ) -> Result<bool, String> {
     let (_, picture) = picture_of(protocol, scenario, usize::MAX);
-    let question = Question::from_arg_matches(given).map_err(|error| error.to_string())?;
+    let question = Question::from_arg_matches(matches).map_err(|error| error.to_string())?;
     match inevitable(protocol, scenario, &question) {
         Some(answer) => print!("{}", answer.to_text(&lock(&picture))),
         None => println!("no violation: there is nothing to analyze"),

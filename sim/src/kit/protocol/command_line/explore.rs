@@ -6,22 +6,22 @@ use crate::kit::protocol::{Explored, Limits, Protocol};
 use crate::kit::search::value;
 
 /// Tries every order of events, and prints the result. Returns whether all invariants held.
-pub(super) fn explore<P: Protocol>(protocol: &P, given: &ArgMatches) -> Result<bool, String> {
+pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<bool, String> {
     let Some(explore) = P::EXPLORE else {
         return Err("`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`"
             .to_owned());
     };
     let range = protocol.setting().nodes;
-    let nodes = *given.get_one("nodes").unwrap_or(range.start());
+    let nodes = *matches.get_one("nodes").unwrap_or(range.start());
     if !range.contains(&nodes) {
         return Err(format!("--nodes {nodes} is outside the protocol's range {range:?}"));
     }
-    let limits = parse(given)?;
+    let limits = parse(matches)?;
     let Limits { requests, timers, losses, copies, kills, power_losses } = limits;
     print!("nodes: {nodes}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
     println!("copies: {copies}, kills: {kills}, power-losses: {power_losses}");
     let Explored { states, steps, is_all, violation } =
-        explore(protocol, nodes, limits, value(given, "states"));
+        explore(protocol, nodes, limits, value(matches, "states"));
     let all = if is_all { "search complete" } else { "search incomplete" };
     println!("{states} states ({all}), {steps} events tried");
     match &violation {
@@ -37,9 +37,9 @@ pub(super) fn explore<P: Protocol>(protocol: &P, given: &ArgMatches) -> Result<b
 }
 
 /// Parses the limits. Those that are not given keep their defaults.
-fn parse(given: &ArgMatches) -> Result<Limits, String> {
+fn parse(matches: &ArgMatches) -> Result<Limits, String> {
     let mut limits = Limits::default();
-    for text in given.get_many::<String>("limit").unwrap_or_default() {
+    for text in matches.get_many::<String>("limit").unwrap_or_default() {
         let wrong =
             || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (what, count) = text.split_once('=').ok_or_else(wrong)?;

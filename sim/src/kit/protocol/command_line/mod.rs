@@ -42,14 +42,14 @@ pub fn main<P: Protocol + Sync>(protocol: &P) -> ExitCode {
 ///
 /// In the same cases as [`main`].
 pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    protocol.setting().assert_sound();
+    protocol.setting().assert_valid();
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
     if arguments.iter().skip(1).all(|argument| argument == "--") {
         arguments = vec![program.clone().into(), "sweep".into()];
     }
-    let given = match commands().try_get_matches_from(arguments) {
-        Ok(given) => given,
+    let matches = match commands().try_get_matches_from(arguments) {
+        Ok(matches) => matches,
         Err(error) => {
             let _ = error.print();
             return if error.use_stderr() { 2 } else { 0 };
@@ -59,7 +59,7 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
         // A panic of a node is reported as a violation, so the usual message of a panic is not printed.
         std::panic::set_hook(Box::new(|_| {}));
     }
-    match execute(protocol, &given, &program) {
+    match execute(protocol, &matches, &program) {
         Ok(true) => 0,
         Ok(false) => 1,
         Err(error) => {
@@ -70,39 +70,41 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
 }
 
 /// Runs the command. Returns whether it succeeds, which for most commands means that no invariant is violated.
-fn execute<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> Result<bool, String> {
-    let (command, given) = given.subcommand().ok_or("specify a command; see --help")?;
+fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
+    let (command, matches) = matches.subcommand().ok_or("specify a command; see --help")?;
     match command {
         "run" => {
-            let scenario = Scenario::draw(protocol, value(given, "seed"));
-            write(path(given, "save"), &scenario)?;
-            play(protocol, &scenario, path(given, "trace"))
+            let scenario = Scenario::draw(protocol, value(matches, "seed"));
+            write(path(matches, "save"), &scenario)?;
+            play(protocol, &scenario, path(matches, "trace"))
         }
-        "replay" => play(protocol, &load(protocol, given)?, path(given, "trace")),
-        "sweep" => run_sweep(protocol, given, program),
+        "replay" => play(protocol, &load(protocol, matches)?, path(matches, "trace")),
+        "sweep" => run_sweep(protocol, matches, program),
         "shrink" => {
-            let scenario = load(protocol, given)?;
-            let Some(shrunk) = shrink(protocol, &scenario, value(given, "runs")) else {
+            let scenario = load(protocol, matches)?;
+            let Some(shrunk) = shrink(protocol, &scenario, value(matches, "runs")) else {
                 println!("no violation: there is nothing to shrink");
                 return Ok(true);
             };
-            write(path(given, "save"), &shrunk.scenario)?;
+            write(path(matches, "save"), &shrunk.scenario)?;
             print_shrunk(&shrunk, scenario.faults.len());
-            if let Some(path) = path(given, "save") {
+            if let Some(path) = path(matches, "save") {
                 println!("replay: {program} replay {}", path.display());
             }
             Ok(false)
         }
-        "report" => explain::draw(protocol, &load(protocol, given)?, given, program),
-        "inevitable" => explain::ask(protocol, &load(protocol, given)?, given),
-        "explore" => explore::explore(protocol, given),
+        "report" => explain::draw(protocol, &load(protocol, matches)?, matches, program),
+        "inevitable" => explain::print_inevitable(protocol, &load(protocol, matches)?, matches),
+        "explore" => explore::explore(protocol, matches),
         _ => unreachable!("clap rejects other commands"),
     }
 }
 
 /// Returns the scenario of the given file or seed.
-fn load<P: Protocol>(protocol: &P, given: &ArgMatches) -> Result<Scenario, String> {
-    let Some(path) = path(given, "file") else { return Ok(Scenario::draw(protocol, value(given, "seed"))) };
+fn load<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scenario, String> {
+    let Some(path) = path(matches, "file") else {
+        return Ok(Scenario::draw(protocol, value(matches, "seed")));
+    };
     let text = fs::read_to_string(path);
     let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     Scenario::parse(protocol, &text).map_err(|error| format!("{}: {error}", path.display()))
@@ -140,11 +142,11 @@ fn describe(Window { id, begins, ends, fault }: &Window) -> String {
     format!("{id:>3} {begins:>6} to {ends:>6} ms  {fault}")
 }
 
-fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> Result<bool, String> {
-    let from: u64 = value(given, "from");
-    let count: u64 = value(given, "seeds");
+fn run_sweep<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
+    let from: u64 = value(matches, "from");
+    let count: u64 = value(matches, "seeds");
     let range = from..from.checked_add(count).ok_or("the last seed must fit into 64 bits; lower --from")?;
-    let seeds = Seeds { range, shard: value(given, "shard"), jobs: value(given, "jobs") };
+    let seeds = Seeds { range, shard: value(matches, "shard"), jobs: value(matches, "jobs") };
     #[cfg(feature = "cli")]
     let bar = {
         let (_, shard_count) = seeds.shard;

@@ -31,7 +31,7 @@ const FORMAT: u32 = 1;
 /// Approximate limit on the texts of a page, in bytes. Beyond it, each text is truncated.
 const TEXTS_MAX: usize = 10 * 1024 * 1024;
 /// Time before the end of a run, in microseconds. Messages that were sent in this time may still be in flight.
-const UNDER_WAY: u64 = 500_000;
+const IN_FLIGHT_WINDOW: u64 = 500_000;
 
 /// Text above the picture.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ struct Data<'a> {
     title: &'a str,
     command: &'a str,
     about: &'a [String],
-    verdict: Option<Marked<'a>>,
+    verdict: Option<VerdictData<'a>>,
     end: u64,
     lanes: Vec<LaneData>,
     kinds: &'static [&'static str],
@@ -74,7 +74,7 @@ struct Data<'a> {
 }
 
 #[derive(Serialize)]
-struct Marked<'a> {
+struct VerdictData<'a> {
     #[serde(flatten)]
     verdict: &'a Verdict,
     /// Number of the event that showed the violation.
@@ -137,13 +137,13 @@ struct StateColumns {
 /// All texts of the page, without duplicates.
 #[derive(Default)]
 struct Texts<'a> {
-    places: SortedMap<&'a str, usize>,
+    indexes: SortedMap<&'a str, usize>,
     all: Vec<&'a str>,
 }
 
 impl<'a> Texts<'a> {
-    fn place(&mut self, text: &'a str) -> usize {
-        *self.places.entry(text).or_insert_with(|| {
+    fn intern(&mut self, text: &'a str) -> usize {
+        *self.indexes.entry(text).or_insert_with(|| {
             self.all.push(text);
             self.all.len() - 1
         })
@@ -159,7 +159,7 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
     if bytes > TEXTS_MAX {
         short = picture.clone();
         for event in &mut short.events {
-            event.text = words::cut(core::mem::take(&mut event.text), TEXTS_MAX / picture.events.len());
+            event.text = words::truncate(core::mem::take(&mut event.text), TEXTS_MAX / picture.events.len());
         }
         picture = &short;
     }
@@ -173,10 +173,10 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
 
 fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let lanes = lanes_of(picture);
-    let place_of: SortedMap<Lane, usize> =
-        lanes.iter().enumerate().map(|(place, lane)| (*lane, place)).collect();
+    let lane_indexes: SortedMap<Lane, usize> =
+        lanes.iter().enumerate().map(|(index, lane)| (*lane, index)).collect();
     let mut texts = Texts::default();
-    let events = events(picture, &place_of, &mut texts);
+    let events = events(picture, &lane_indexes, &mut texts);
     let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
     let end = picture.last_at();
     let verdict = caption.verdict.as_ref();
@@ -186,13 +186,13 @@ fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
         title: &caption.title,
         command: &caption.command,
         about: &caption.about,
-        verdict: verdict.map(|verdict| Marked { verdict, event: last }),
+        verdict: verdict.map(|verdict| VerdictData { verdict, event: last }),
         end,
         lanes: lanes.iter().map(LaneData::of).collect(),
         kinds: &Kind::NAMES,
         events,
-        messages: messages(picture, &place_of, end),
-        faults: picture.bands.iter().map(|band| FaultData::of(band, &place_of)).collect(),
+        messages: messages(picture, &lane_indexes, end),
+        faults: picture.bands.iter().map(|band| FaultData::of(band, &lane_indexes)).collect(),
         states,
         strings: texts.all,
     }
@@ -216,7 +216,7 @@ fn events<'a>(picture: &'a Picture, lanes: &SortedMap<Lane, usize>, texts: &mut 
         columns.at.push(at - before);
         columns.lane.push(lanes[lane]);
         columns.kind.push(kind.number());
-        columns.text.push(texts.place(text));
+        columns.text.push(texts.intern(text));
         before = *at;
     }
     columns
@@ -230,7 +230,7 @@ fn messages(picture: &Picture, lanes: &SortedMap<Lane, usize>, end: u64) -> Mess
         let (arrival, fate) = match arrival {
             End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
             End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
-            End::Open if sent + UNDER_WAY > end => (None, MessageColumns::IN_FLIGHT),
+            End::Open if sent + IN_FLIGHT_WINDOW > end => (None, MessageColumns::IN_FLIGHT),
             End::Open => (None, MessageColumns::LOST),
         };
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
@@ -261,7 +261,7 @@ fn states<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a
         columns.applied.push(node_view.applied);
         columns.epoch.push(node_view.epoch);
         columns.high_watermark.push(node_view.high_watermark);
-        columns.text.push(texts.place(&node_view.text));
+        columns.text.push(texts.intern(&node_view.text));
     }
     columns
 }

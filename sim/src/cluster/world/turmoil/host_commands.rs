@@ -15,19 +15,19 @@ impl Run {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
         lock(&self.shared.site.checkers).note_time_of_leases(self.now * MILLISECOND);
-        for act in self.shared.stage.take_acts() {
+        for event in self.shared.stage.take_acts() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
-            let order = act.record(
+            let command = event.record(
                 &mut lock(&self.shared.site.checkers),
                 &mut lock(&effects),
                 &mut lock(&self.shared.site.marks),
             );
-            if let Some((host, order)) = order {
-                self.carry_out(sim, host, order);
+            if let Some((host, command)) = command {
+                self.carry_out(sim, host, command);
             }
         }
         if let Some(host) = self.stopping
-            && !self.runs(host)
+            && !self.is_running(host)
         {
             self.stopping = None;
             self.shared.stage.has_stopped(host);
@@ -48,21 +48,21 @@ impl Run {
         let due: Vec<_> =
             self.version_changes.extract_if(.., |(at, host)| *at <= now && !is_paused(*host)).collect();
         for (_, host) in due {
-            if self.runs(host) && self.stopping != Some(host) {
+            if self.is_running(host) && self.stopping != Some(host) {
                 self.crash(sim, host, Cut::Killed);
                 sim.bounce(host_name(host));
             }
         }
     }
 
-    fn runs(&self, host: u64) -> bool {
+    fn is_running(&self, host: u64) -> bool {
         lock(&self.installation(host).stop).strong_count() > 0
     }
 
-    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: HostCommand) {
+    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, command: HostCommand) {
         let roster = self.shared.roster.clone();
         let id = lock(&roster).id(host);
-        match order {
+        match command {
             HostCommand::Stop => {
                 lock(&self.shared.site.checkers).operator_stops(id);
                 lock(&roster).stop(host);

@@ -2,7 +2,7 @@
 
 use rivven_cluster::node::{Event, Message, Output, Reply};
 
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::{Application, Executed, Ticket};
 use crate::cluster::checkers::Rule;
 use crate::kit::report::{Kind, Lane, NodeView};
@@ -10,7 +10,7 @@ use crate::kit::runtime::{MILLISECOND, SECOND};
 use crate::reachable;
 
 /// Time after which the state of a node is checked although it had no output.
-const JUDGED_AFTER: u64 = 100 * MILLISECOND;
+const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 
 /// Checks that an output shows the metadata, or the state of a partition.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others concern the whole node")]
@@ -28,8 +28,8 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 
 impl<A: Application> World<A> {
     /// Draws the present state of a node into the report.
-    pub(super) fn draw(&mut self, node: u64) {
-        if let Some(machine) = self.hosts[place(node)].node() {
+    pub(super) fn draw_node_state(&mut self, node: u64) {
+        if let Some(machine) = self.hosts[index_of(node)].node() {
             self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(machine)));
         }
     }
@@ -37,9 +37,9 @@ impl<A: Application> World<A> {
     /// Checks the state of a node after a step.
     ///
     /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
-    pub(super) fn judge_step(&mut self, node: u64, outputs: u64) {
+    pub(super) fn check_step(&mut self, node: u64, outputs: u64) {
         let id = self.roster.id(node);
-        let host = &self.hosts[place(node)];
+        let host = &self.hosts[index_of(node)];
         let Some(process) = &host.process else { return };
         self.checkers.stepped(id, process.standing(), process.indexes());
         if let Some(machine) = process.node() {
@@ -54,26 +54,27 @@ impl<A: Application> World<A> {
             }
             self.checkers.ends_step(id, machine, host.clock.local(self.now));
         }
-        if outputs > 0 || self.now >= host.judged_at + JUDGED_AFTER {
-            self.judge(node, outputs);
+        if outputs > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
+            self.check_node(node, outputs);
         }
     }
 
     /// Passes the present state of a node to the checkers.
     ///
     /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
-    pub(super) fn judge(&mut self, node: u64, outputs: u64) {
+    pub(super) fn check_node(&mut self, node: u64, outputs: u64) {
         let id = self.roster.id(node);
         let is_crowded = self.scenario.shape.is_crowded();
-        let host = &mut self.hosts[place(node)];
-        let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
-        let is_new_second = self.now / SECOND != host.judged_at / SECOND;
-        let is_due = self.now / interval != host.judged_at / interval;
-        host.judged_at = self.now;
-        let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
-        if looks_at_all {
-            host.looked_at = self.now;
-            host.has_news = false;
+        let host = &mut self.hosts[index_of(node)];
+        let interval = if is_crowded { SECOND } else { CHECK_INTERVAL };
+        let is_new_second = self.now / SECOND != host.checked_at / SECOND;
+        let is_due = self.now / interval != host.checked_at / interval;
+        host.checked_at = self.now;
+        let checks_all_partitions =
+            (host.has_partition_output && !is_crowded) || self.now >= host.partitions_checked_at + interval;
+        if checks_all_partitions {
+            host.partitions_checked_at = self.now;
+            host.has_partition_output = false;
         }
         let Some(process) = &mut host.process else { return };
         let executed = process.take_executed();
@@ -100,27 +101,27 @@ impl<A: Application> World<A> {
         }
         self.checkers.sessions_ended(id, &process.take_ended());
         self.checkers.settled(id, outputs, process.standing(), process.indexes());
-        if let Some(standing) = process.standing()
+        if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {
-            self.checkers.shows_token(id, standing.term);
+            self.checkers.shows_token(id, soft_state.term);
         }
         let Some(machine) = process.node() else {
-            return self.checkers.shows_replicas(id, &process.shown_replicas());
+            return self.checkers.shows_replicas(id, &process.released_replicas());
         };
-        if looks_at_all {
+        if checks_all_partitions {
             machine.assert_invariants();
         }
         if machine.commands_waiting() > 0 {
             reachable!(self.marks, CommandsWaited);
         }
         self.checkers.gossips(id, machine.gossip());
-        if looks_at_all {
+        if checks_all_partitions {
             self.checkers.replicates(id, machine.replicas(), machine.metadata());
         } else {
             self.checkers.deletes(id, machine.replicas());
         }
-        if looks_at_all && self.checkers.knows(id, machine.metadata()) {
+        if checks_all_partitions && self.checkers.knows(id, machine.metadata()) {
             self.marks.observe_metadata(machine.metadata());
         }
         if is_new_second && self.is_on_disk {

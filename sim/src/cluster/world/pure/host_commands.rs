@@ -17,9 +17,9 @@ use crate::reachable;
 const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
-    pub(super) fn carry_out(&mut self, node: u64, order: HostCommand) {
+    pub(super) fn carry_out(&mut self, node: u64, command: HostCommand) {
         let id = self.roster.id(node);
-        match order {
+        match command {
             HostCommand::Stop => self.stop(node),
             HostCommand::Start => {
                 self.roster.start(node);
@@ -44,7 +44,7 @@ impl<A: Application> World<A> {
         self.roster.stop(node);
         let until = self.now + LEAVE_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.stage.has_stopped(node) };
-        process.leaves_by = Some(until);
+        process.shutdown_deadline = Some(until);
         let process = process.number;
         self.queue.push(self.now, Event::Input { node, process, input: Input::Leave.into() });
         self.queue.push(until, Event::Timer { node, process });
@@ -54,16 +54,16 @@ impl<A: Application> World<A> {
     pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
         let now = self.now;
         let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
-        let Some(process) = &self.hosts[super::place(node)].process else { return false };
-        if process.leaves_by.is_none() || !process.has_stopped(now) {
+        let Some(process) = &self.hosts[super::index_of(node)].process else { return false };
+        if process.shutdown_deadline.is_none() || !process.has_stopped(now) {
             return false;
         }
         let has_left = process.node().is_some_and(|machine| machine.has_left());
         // A transfer that has begun may take longer than the driver waits.
         if is_graceful
-            && let Some(standing) = process.standing()
-            && standing.role == Role::Leader
-            && (has_left || !self.checkers.has_transferred(standing.term))
+            && let Some(soft_state) = process.standing()
+            && soft_state.role == Role::Leader
+            && (has_left || !self.checkers.has_transferred(soft_state.term))
         {
             self.checkers.broken(
                 Rule::Procedures,
@@ -73,7 +73,7 @@ impl<A: Application> World<A> {
         if has_left {
             reachable!(self.marks, LeftGracefully);
         }
-        self.say_goodbye(node);
+        self.flush_client_links(node);
         self.close_process(node);
         true
     }

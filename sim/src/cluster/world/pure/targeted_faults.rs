@@ -40,11 +40,11 @@ fn transition_of(output: &Output) -> Option<Transition> {
 
 impl<A: Application> World<A> {
     /// Injects a targeted fault if an output of a host is the awaited step. Returns whether the output is lost.
-    pub(super) fn strike_at_output(&mut self, host: u64, output: &Output) -> bool {
+    pub(super) fn trigger_at_output(&mut self, host: u64, output: &Output) -> bool {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
             // A step without a message has only its node to lose.
-            if self.strike(host, transition, None) {
+            if self.trigger_targeted_faults(host, transition, None) {
                 self.cut_power_soon(host);
             }
             return false;
@@ -56,22 +56,27 @@ impl<A: Application> World<A> {
                 (host <= self.roster.spare()).then_some(host)
             }
         };
-        self.strike(host, transition, peer)
+        self.trigger_targeted_faults(host, transition, peer)
     }
 
     /// Counts a step that a host takes with a peer, and injects the faults that wait for it.
     ///
     /// Returns whether the message of the step is lost.
-    pub(super) fn strike(&mut self, host: u64, transition: Transition, peer: Option<u64>) -> bool {
+    pub(super) fn trigger_targeted_faults(
+        &mut self,
+        host: u64,
+        transition: Transition,
+        peer: Option<u64>,
+    ) -> bool {
         let mut is_lost = false;
-        for mut aim in core::mem::take(&mut self.aims) {
-            let window = &self.scenario.faults[aim.place];
+        for mut armed in core::mem::take(&mut self.armed_faults) {
+            let window = &self.scenario.faults[armed.fault_index];
             let Fault::Strike { transition: awaited, step, victim } = window.fault else { continue };
-            if awaited != transition || aim.passed < step {
+            if awaited != transition || armed.steps_passed < step {
                 if awaited == transition {
-                    aim.passed += 1;
+                    armed.steps_passed += 1;
                 }
-                self.aims.push(aim);
+                self.armed_faults.push(armed);
                 continue;
             }
             self.effects.count(window.id, FaultKind::Strike);
@@ -80,7 +85,7 @@ impl<A: Application> World<A> {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),
                 Victim::Leader => {
-                    let leader = (1..=self.roster.spare()).find(|host| self.leads(*host));
+                    let leader = (1..=self.roster.spare()).find(|host| self.is_leader(*host));
                     self.cut_power_soon(leader.unwrap_or(host));
                 }
                 Victim::Message => is_lost = true,
@@ -90,7 +95,7 @@ impl<A: Application> World<A> {
     }
 
     fn cut_power_soon(&mut self, node: u64) {
-        let at = self.now + self.pause(node, 0, 3);
+        let at = self.now + self.random_delay(node, 0, 3);
         let process = self.host(node).started;
         self.queue.push(at, Event::Outage { node, process });
     }

@@ -14,16 +14,16 @@ use crate::cluster::workload::stage::Phase;
 use crate::cluster::world::flights::Flights;
 
 /// An observer of one process.
-pub(super) struct Witness {
+pub(super) struct Recorder {
     node: u64,
     shared: Shared,
     ring: Option<Ring>,
 }
 
-impl Witness {
-    pub(super) fn new(node: u64, shared: Shared) -> Witness {
+impl Recorder {
+    pub(super) fn new(node: u64, shared: Shared) -> Recorder {
         let ring = shared.site.shape.records_flights.then(|| Flights::of(shared.site.seed).ring());
-        Witness { node, shared, ring }
+        Recorder { node, shared, ring }
     }
 
     fn end_recording(&mut self) {
@@ -31,7 +31,7 @@ impl Witness {
     }
 }
 
-impl<S: StateMachine> Observer<S> for Witness {
+impl<S: StateMachine> Observer<S> for Recorder {
     fn input(&mut self, now: Instant, input: &Input) {
         if let Some(ring) = &mut self.ring {
             ring.input(now, input);
@@ -70,7 +70,7 @@ impl<S: StateMachine> Observer<S> for Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for Recorder {
     fn drop(&mut self) {
         self.end_recording();
     }

@@ -12,7 +12,7 @@ use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;
 
 /// Interval at which the world checks whether the cluster can tolerate the loss, in nanoseconds.
-const INTERVAL: u64 = 150 * MILLISECOND;
+const CHECK_INTERVAL: u64 = 150 * MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Does what `init` does to the store of the first node, if the shape says so.
@@ -38,7 +38,7 @@ impl<A: Application> World<A> {
     }
 
     /// Empties the data directory of each initial member that keeps the cluster from forming.
-    pub(super) fn help_to_form(&mut self) {
+    pub(super) fn unblock_bootstrap(&mut self) {
         for node in self.checkers.stuck_founders(&self.scenario.shape, self.now / MILLISECOND) {
             self.end_process(node, Cut::Killed);
             self.host(node).disk.empty();
@@ -48,16 +48,16 @@ impl<A: Application> World<A> {
     }
 
     /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise when all members can warn it.
-    pub(super) fn wipe_founder(&mut self, place: usize, node: u64, window: &Window) {
+    pub(super) fn wipe_initial_member(&mut self, fault_index: usize, node: u64, window: &Window) {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);
         } else {
-            self.queue.push(self.now + INTERVAL, Event::Operation { place });
+            self.queue.push(self.now + CHECK_INTERVAL, Event::Operation { fault_index });
         }
     }
 
     /// Checks that no second cluster has formed. Ends the run if the first one has lost its quorum with that disk.
-    pub(super) fn judge_founder(&mut self, node: u64, window: &Window) {
+    pub(super) fn check_initial_member(&mut self, node: u64, window: &Window) {
         if !self.scenario.shape.has_founding_record || !self.effects.had(window.id) {
             return;
         }

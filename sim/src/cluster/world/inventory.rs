@@ -15,7 +15,7 @@ use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed
 
 /// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
-pub(super) struct Listing {
+pub(super) struct Inventory {
     /// The logs before the last write.
     logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
@@ -35,17 +35,17 @@ pub(super) struct Listing {
     is_foreign: bool,
 }
 
-impl Listing {
-    pub(super) fn new(is_foreign: bool) -> Listing {
-        Listing { is_foreign, ..Listing::default() }
+impl Inventory {
+    pub(super) fn new(is_foreign: bool) -> Inventory {
+        Inventory { is_foreign, ..Inventory::default() }
     }
 
     /// Checks what a new process has found, and starts over with it.
-    pub(super) fn opened(&mut self, durable: &Durable) {
+    pub(super) fn on_opened(&mut self, durable: &Durable) {
         let lacks_headers = |partition| self.decayed.iter().any(|(id, _)| *id == partition);
         check_producers(durable, |id| self.is_foreign || self.truncated.contains(&id) || lacks_headers(id));
-        if has_forgotten(durable) {
-            self.is_sound();
+        if starts_after_quarantine(durable) {
+            self.clear_damage();
         }
         self.logs = durable.logs.map(|()| ());
         self.last = Vec::new();
@@ -90,22 +90,22 @@ impl Listing {
         self.is_damaged = true;
     }
 
-    pub(super) fn repaired(&mut self, batch: (PartitionId, Offset)) {
+    pub(super) fn on_repaired(&mut self, batch: (PartitionId, Offset)) {
         self.decayed.remove(&batch);
     }
 
     /// Records that a full read has found no damage, and checks what it has found.
-    pub(super) fn verified(&mut self, found: &Durable) {
+    pub(super) fn on_verified(&mut self, found: &Durable) {
         assert!(
             found.logs == self.latest(),
             "a repaired store has {:?}, not {:?}",
             found.logs,
             self.latest()
         );
-        self.is_sound();
+        self.clear_damage();
     }
 
-    fn is_sound(&mut self) {
+    fn clear_damage(&mut self) {
         self.decayed.clear();
         self.holes.clear();
         self.is_damaged = false;
@@ -144,6 +144,6 @@ impl Listing {
 }
 
 /// Checks whether a process has started on an empty store because its damaged store was quarantined.
-pub(super) fn has_forgotten(found: &Durable) -> bool {
+pub(super) fn starts_after_quarantine(found: &Durable) -> bool {
     found.standing == FormationState::Damaged && found.boot == BootId::default()
 }

@@ -5,7 +5,7 @@ use rivven_cluster::node::{Lane, Message, Node};
 use rivven_cluster::raft::{self, Body};
 
 use super::network::link_down;
-use super::{World, place};
+use super::{World, index_of};
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
@@ -15,58 +15,60 @@ use crate::kit::rule::broken;
 use crate::kit::runtime::MILLISECOND;
 
 /// Time for which a name is stale, in milliseconds.
-const STALE: u64 = 2500;
+const STALE_NAME_DURATION: u64 = 2500;
 /// Time within which a node must report a problem, in maximum election timeouts.
-const DIAGNOSED_WITHIN: u64 = 14;
+const DIAGNOSIS_TIMEOUTS: u64 = 14;
 
 impl<A: Application> World<A> {
     /// Returns the window of this gray failure and its host, while it lasts.
-    fn ailing(&self, wanted: Ailment) -> Option<(&Window, u64)> {
-        let window = &self.scenario.faults[self.ailment?];
-        let Fault::Ailment { node, what } = window.fault else { return None };
-        (what == wanted).then_some((window, node))
+    fn active_gray_failure(&self, wanted: Ailment) -> Option<(&Window, u64)> {
+        let window = &self.scenario.faults[self.gray_failure?];
+        let Fault::Ailment { node, what: failure } = window.fault else { return None };
+        (failure == wanted).then_some((window, node))
     }
 
-    fn ails(&self, host: u64, what: Ailment) -> bool {
-        self.ailing(what).is_some_and(|(_, node)| node == host)
+    fn has_gray_failure(&self, host: u64, failure: Ailment) -> bool {
+        self.active_gray_failure(failure).is_some_and(|(_, node)| node == host)
     }
 
     /// Returns when a write of a host completes that would otherwise complete at `done`.
     pub(super) fn delay_write(&mut self, host: u64, done: u64) -> u64 {
-        if self.ailing(Ailment::SlowDisks).is_some() {
+        if self.active_gray_failure(Ailment::SlowDisks).is_some() {
             return done + self.scenario.shape.election_max * MILLISECOND;
         }
-        match self.ailing(Ailment::HungDisk) {
+        match self.active_gray_failure(Ailment::HungDisk) {
             Some((window, node)) if node == host => done.max((window.ends + 1) * MILLISECOND),
             _ => done,
         }
     }
 
     pub(super) fn blocks_gossip(&self, from: u64, to: u64) -> bool {
-        self.ails(from, Ailment::ClosedGossipPort) || self.ails(to, Ailment::ClosedGossipPort)
+        self.has_gray_failure(from, Ailment::ClosedGossipPort)
+            || self.has_gray_failure(to, Ailment::ClosedGossipPort)
     }
 
     /// Returns the host that a dial of `from` reaches at the name of `host`.
     pub(super) fn host_at(&self, from: u64, host: u64) -> Option<u64> {
-        if let Some((window, node)) = self.ailing(Ailment::StaleName)
+        if let Some((window, node)) = self.active_gray_failure(Ailment::StaleName)
             && node == host
-            && self.now < (window.begins + STALE) * MILLISECOND
+            && self.now < (window.begins + STALE_NAME_DURATION) * MILLISECOND
         {
             let neighbor = self.neighbor(host);
             return (neighbor != from).then_some(neighbor);
         }
-        (!self.ails(host, Ailment::Nat)).then_some(host)
+        (!self.has_gray_failure(host, Ailment::Nat)).then_some(host)
     }
 
     /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
     pub(super) fn receiver(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         // On this lane, a leader receives only the requests and acknowledgements of its followers.
-        let has_snapshot = message.lane() == Lane::Snapshot && !self.leads(host);
-        if self.ails(host, Ailment::Starved) && (has_entries || has_snapshot) {
+        let has_snapshot = message.lane() == Lane::Snapshot && !self.is_leader(host);
+        if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
-        let is_misled = self.ails(host, Ailment::StaleName) && id == self.identity(self.neighbor(host));
+        let is_misled =
+            self.has_gray_failure(host, Ailment::StaleName) && id == self.identity(self.neighbor(host));
         Some(if is_misled { self.neighbor(host) } else { host })
     }
 
@@ -75,19 +77,19 @@ impl<A: Application> World<A> {
     }
 
     fn nodes(&self) -> impl Iterator<Item = (u64, &Node<Recorded<A::Machine>>)> {
-        (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[place(host)].node()?)))
+        (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[index_of(host)].node()?)))
     }
 
     /// Begins a gray failure, if all nodes have recovered from the earlier faults.
-    pub(super) fn begin_ailment(&mut self, fault: usize, host: u64, what: Ailment) {
+    pub(super) fn begin_gray_failure(&mut self, fault_index: usize, host: u64, failure: Ailment) {
         let ready = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
         if u64::try_from(ready) != Ok(self.scenario.shape.nodes) {
             return;
         }
-        self.ailment = Some(fault);
-        self.effects.count(self.scenario.faults[fault].id, FaultKind::Ailment);
+        self.gray_failure = Some(fault_index);
+        self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         let leader = self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host);
-        match what {
+        match failure {
             Ailment::SlowDisks => {
                 if let Some(leader) = leader {
                     self.restart_host(leader);
@@ -114,20 +116,21 @@ impl<A: Application> World<A> {
                 process.links.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
             for address in lost {
                 self.deliver(other, link_down(address));
-                self.plan_dial(other, address);
+                self.schedule_dial(other, address);
             }
         }
     }
 
-    pub(super) fn end_ailment(&mut self, host: u64, what: Ailment) {
-        if self.ailment.is_some() {
-            if what == Ailment::SlowDisks && self.is_handing_over() {
+    pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
+        if self.gray_failure.is_some() {
+            if failure == Ailment::SlowDisks && self.is_handing_over() {
                 self.checkers.exempt(Exemption::SlowHandOver);
             }
-            let verdict = self.judge_ailment(host, what).or_else(|reason| broken(Rule::Diagnosis, reason));
+            let verdict =
+                self.check_diagnosis(host, failure).or_else(|reason| broken(Rule::Diagnosis, reason));
             self.checkers.judge(Rule::Diagnosis, verdict);
         }
-        self.ailment = None;
+        self.gray_failure = None;
     }
 
     /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
@@ -135,43 +138,52 @@ impl<A: Application> World<A> {
         self.now < self.transferred_at + 4 * self.scenario.shape.election_max * MILLISECOND
     }
 
-    fn judge_ailment(&self, host: u64, what: Ailment) -> Result<(), String> {
+    fn check_diagnosis(&self, host: u64, failure: Ailment) -> Result<(), String> {
         let id = NodeId::new(self.roster.id(host));
         let problems: Vec<_> = self
             .nodes()
-            .flat_map(|(at, node)| node.health().problems.into_iter().map(move |it| (at, it)))
+            .flat_map(|(at, node)| node.health().problems.into_iter().map(move |problem| (at, problem)))
             .collect();
-        let own = |kind| problems.iter().any(|(at, it)| *at == host && it.kind() == kind);
-        let about = |kind| problems.iter().any(|(_, it)| it.kind() == kind && it.peer() == id);
-        let sick = self.nodes().find(|(at, _)| *at == host).map(|(_, node)| node);
+        let is_reported_by_host =
+            |kind| problems.iter().any(|(at, problem)| *at == host && problem.kind() == kind);
+        let is_reported_about_host =
+            |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == id);
+        let affected = self.nodes().find(|(at, _)| *at == host).map(|(_, node)| node);
         let leader = self.nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
-        let patience = self.scenario.shape.election_max * DIAGNOSED_WITHIN;
-        let holds = match what {
+        let hung_after_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
+        let is_diagnosed = match failure {
             Ailment::HungDisk => {
-                own("disk_hung")
-                    || sick.is_none_or(|node| node.health().write_time.as_millis() < patience.into())
+                is_reported_by_host("disk_hung")
+                    || affected
+                        .is_none_or(|node| node.health().write_time.as_millis() < hung_after_millis.into())
             }
             Ailment::SlowDisks => {
                 (leader.is_some() || self.is_handing_over())
-                    && problems.iter().any(|(_, it)| it.kind() == "disk_slow")
+                    && problems.iter().any(|(_, problem)| problem.kind() == "disk_slow")
             }
-            Ailment::Nat => own("unanswered") && about("unreachable"),
-            Ailment::ClosedGossipPort => own("gossip_blocked") || about("gossip_blocked"),
-            Ailment::Starved => about("follower_behind") || !self.has_lagged(sick, leader),
+            Ailment::Nat => is_reported_by_host("unanswered") && is_reported_about_host("unreachable"),
+            Ailment::ClosedGossipPort => {
+                is_reported_by_host("gossip_blocked") || is_reported_about_host("gossip_blocked")
+            }
+            Ailment::Starved => {
+                is_reported_about_host("follower_behind") || !self.has_lagged(affected, leader)
+            }
             Ailment::StaleName => {
                 (1..=self.scenario.shape.nodes).all(|other| other == host || self.reaches(other, host))
             }
         };
-        let is_false = |kind| {
-            (kind == "unanswered" && !matches!(what, Ailment::Nat | Ailment::HungDisk))
-                || (kind == "gossip_blocked" && what != Ailment::ClosedGossipPort)
-                || (kind == "disk_hung" && what != Ailment::HungDisk)
+        let is_false_alarm = |kind| {
+            (kind == "unanswered" && !matches!(failure, Ailment::Nat | Ailment::HungDisk))
+                || (kind == "gossip_blocked" && failure != Ailment::ClosedGossipPort)
+                || (kind == "disk_hung" && failure != Ailment::HungDisk)
         };
-        if holds && !problems.iter().any(|(_, it)| is_false(it.kind())) {
+        if is_diagnosed && !problems.iter().any(|(_, problem)| is_false_alarm(problem.kind())) {
             return Ok(());
         }
-        let leads = if leader.is_some() { "a" } else { "no" };
-        Err(format!("host {host} {what}; the cluster has {leads} leader, and the hosts report {problems:?}"))
+        let article = if leader.is_some() { "a" } else { "no" };
+        Err(format!(
+            "host {host} {failure}; the cluster has {article} leader, and the hosts report {problems:?}"
+        ))
     }
 
     /// Checks whether a follower lacks an entry that the present leader has written, and that leader has led for long.
@@ -182,13 +194,13 @@ impl<A: Application> World<A> {
     ) -> bool {
         let Some(follower_log) = follower.and_then(Node::indexes) else { return false };
         let Some(leader_log) = leader.and_then(Node::indexes) else { return false };
-        let deadline = self.elected_at + self.scenario.shape.election_max * DIAGNOSED_WITHIN * MILLISECOND;
+        let deadline = self.elected_at + self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS * MILLISECOND;
         deadline <= self.now && follower_log.last < leader_log.commit
     }
 
     fn reaches(&self, from: u64, host: u64) -> bool {
         let id = self.identity(host);
-        self.hosts[place(from)]
+        self.hosts[index_of(from)]
             .process
             .as_ref()
             .is_none_or(|process| process.links.values().any(|peer| *peer == id))

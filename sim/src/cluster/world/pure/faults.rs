@@ -1,6 +1,6 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 
-use super::aim::Aim;
+use super::armed_fault::ArmedFault;
 use super::event::Event;
 use super::host::SlowSync;
 use super::{World, fault_key};
@@ -15,23 +15,23 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 
 /// Longest time that a power loss waits for the next write, in nanoseconds.
-const PATIENCE: u64 = 200 * MILLISECOND;
+const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
 
 impl<A: Application> World<A> {
-    pub(super) fn plan_switches(&mut self) {
-        for (place, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::Switch { place, begins: true });
-            self.queue.push(window.ends * MILLISECOND, Event::Switch { place, begins: false });
+    pub(super) fn schedule_faults(&mut self) {
+        for (fault_index, window) in self.scenario.faults.iter().enumerate() {
+            self.queue.push(window.begins * MILLISECOND, Event::Switch { fault_index, begins: true });
+            self.queue.push(window.ends * MILLISECOND, Event::Switch { fault_index, begins: false });
             if let Fault::OldDisk { age, .. } = &window.fault {
                 let at = window.begins.saturating_sub(*age);
-                self.queue.push(at * MILLISECOND, Event::Copy { place });
+                self.queue.push(at * MILLISECOND, Event::Copy { fault_index });
             }
         }
     }
 
     /// Starts or ends a fault of the plan.
-    pub(super) fn switch(&mut self, place: usize, begins: bool) {
-        let window = self.scenario.faults[place].clone();
+    pub(super) fn toggle_fault(&mut self, fault_index: usize, begins: bool) {
+        let window = self.scenario.faults[fault_index].clone();
         if !begins && self.now != window.ends * MILLISECOND {
             // The fault has ended early.
             return;
@@ -41,21 +41,21 @@ impl<A: Application> World<A> {
         self.network_faults.set(&window, begins);
         self.gossip_faults.set(&window, begins);
         self.update_machines();
-        if begins { self.begin(place, &window) } else { self.end(place, &window) }
+        if begins { self.begin_fault(fault_index, &window) } else { self.end_fault(fault_index, &window) }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]
-    fn begin(&mut self, place: usize, window: &Window) {
+    fn begin_fault(&mut self, fault_index: usize, window: &Window) {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.host(*node).pending_crash = Some(place);
-                self.queue.push(now + PATIENCE, Event::Cut { place });
+                self.host(*node).pending_crash = Some(fault_index);
+                self.queue.push(now + WRITE_WAIT_MAX, Event::Cut { fault_index });
             }
             // Half of the restarts happen while the disk renames files, if it does so soon.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
-                self.host(*node).pending_crash = Some(place);
-                self.queue.push(now + PATIENCE, Event::Cut { place });
+                self.host(*node).pending_crash = Some(fault_index);
+                self.queue.push(now + WRITE_WAIT_MAX, Event::Cut { fault_index });
             }
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),
@@ -76,8 +76,8 @@ impl<A: Application> World<A> {
                 }
                 self.checkers.disk_emptied(*node);
             }
-            Fault::OldDisk { node, .. } => self.put_back(place, *node, window),
-            Fault::BitRot { node } => self.rot(*node, window),
+            Fault::OldDisk { node, .. } => self.roll_back_disk(fault_index, *node, window),
+            Fault::BitRot { node } => self.inject_bit_rot(*node, window),
             Fault::Pause { node } => {
                 if self.host(*node).process.is_some() {
                     self.effects.count(window.id, FaultKind::Pause);
@@ -99,34 +99,34 @@ impl<A: Application> World<A> {
             Fault::ClockDrift { node, ppm } => {
                 self.checkers.clocks_are_uneven();
                 self.host(*node).clock.drift(now, *ppm);
-                self.host(*node).drifting = Some(place);
+                self.host(*node).clock_drift = Some(fault_index);
             }
             Fault::SlowSync { node, most } => {
-                self.host(*node).slow = Some(SlowSync { extra_millis_max: *most, fault_index: place })
+                self.host(*node).slow_sync = Some(SlowSync { extra_millis_max: *most, fault_index })
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
-                let by = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
-                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(by));
+                let shift = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
+                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(shift));
             }
-            Fault::Ailment { node, what } => self.begin_ailment(place, *node, *what),
-            Fault::Strike { .. } => self.aims.push(Aim { place, passed: 0 }),
-            Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
-            _ => self.begin_operation(place, &window.fault),
+            Fault::Ailment { node, what } => self.begin_gray_failure(fault_index, *node, *what),
+            Fault::Strike { .. } => self.armed_faults.push(ArmedFault { fault_index, steps_passed: 0 }),
+            Fault::Forgery { .. } => self.queue.push(now, Event::Forge { fault_index }),
+            _ => self.begin_operation(fault_index, &window.fault),
         }
     }
 
     fn limit_disk(&mut self, node: u64, window: &Window) {
-        let room = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
-        self.host(node).disk.limit(Some(room));
+        let free_space = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
+        self.host(node).disk.limit(Some(free_space));
         self.checkers.lacks_room(self.roster.id(node));
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]
-    fn end(&mut self, place: usize, window: &Window) {
+    fn end_fault(&mut self, fault_index: usize, window: &Window) {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node }
@@ -156,7 +156,7 @@ impl<A: Application> World<A> {
                 }
             }
             Fault::DiskFills { node } => {
-                if self.host(*node).disk.has_lacked_room() {
+                if self.host(*node).disk.has_run_out_of_space() {
                     self.effects.count(window.id, FaultKind::DiskFills);
                 }
                 self.host(*node).disk.limit(None);
@@ -168,9 +168,9 @@ impl<A: Application> World<A> {
             Fault::WallClock { node, .. } => self.set_wall_clock(*node, 0, window.id),
             Fault::ClockDrift { node, .. } => {
                 self.host(*node).clock.drift(now, 0);
-                self.host(*node).drifting = None;
+                self.host(*node).clock_drift = None;
             }
-            Fault::SlowSync { node, .. } => self.host(*node).slow = None,
+            Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, false, seed));
@@ -183,9 +183,9 @@ impl<A: Application> World<A> {
                     self.start_within(*node, 50, 300);
                 }
             }
-            Fault::Strike { .. } => self.aims.retain(|aim| aim.place != place),
-            Fault::Ailment { node, what } => self.end_ailment(*node, *what),
-            _ => self.end_operation(place, window),
+            Fault::Strike { .. } => self.armed_faults.retain(|armed| armed.fault_index != fault_index),
+            Fault::Ailment { node, what } => self.end_gray_failure(*node, *what),
+            _ => self.end_operation(fault_index, window),
         }
     }
 
@@ -223,29 +223,29 @@ impl<A: Application> World<A> {
     }
 
     /// Cuts the power of a node, unless that has happened already or the fault is over.
-    pub(super) fn cut_power(&mut self, place: usize) {
-        let window = self.scenario.faults[place].clone();
+    pub(super) fn cut_power(&mut self, fault_index: usize) {
+        let window = self.scenario.faults[fault_index].clone();
         let Some(node) = window.fault.target() else { return };
-        if self.host(node).pending_crash != Some(place) {
+        if self.host(node).pending_crash != Some(fault_index) {
             return;
         }
         if window.fault.kind() == FaultKind::Restart {
-            self.host(node).is_exposed = true;
+            self.host(node).may_have_unsynced_data = true;
             return self.take_down(node, &window);
         }
         let cut = window.fault.power_cut();
         self.host(node).is_off = true;
-        if let InterruptedWrite::Lost { shows: true } = self.end_process(node, cut) {
+        if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, cut) {
             self.effects.count(window.id, window.fault.kind());
         }
     }
 
     /// In half of the cases, schedules a power loss soon after a process has started on data that may be unsynced.
-    pub(super) fn expose(&mut self, node: u64) {
-        let is_exposed = core::mem::take(&mut self.host(node).is_exposed);
+    pub(super) fn maybe_schedule_outage(&mut self, node: u64) {
+        let may_have_unsynced_data = core::mem::take(&mut self.host(node).may_have_unsynced_data);
         let is_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
-        if is_exposed && !is_over && stream.chance(1, 2) {
+        if may_have_unsynced_data && !is_over && stream.chance(1, 2) {
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
             let process = self.host(node).started;
@@ -253,34 +253,34 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn outage(&mut self, node: u64, process: u64) {
+    pub(super) fn on_outage(&mut self, node: u64, process: u64) {
         if self.host(node).runs(process) {
             self.end_process(node, Cut::Lost);
             self.start_within(node, 50, 300);
         }
     }
 
-    pub(super) fn copy_disk(&mut self, place: usize) {
-        if let Some(node) = self.scenario.faults[place].fault.target() {
+    pub(super) fn copy_disk(&mut self, fault_index: usize) {
+        if let Some(node) = self.scenario.faults[fault_index].fault.target() {
             let host = self.host(node);
             let image = host.disk.image();
-            host.images.insert(place, image);
+            host.images.insert(fault_index, image);
         }
     }
 
     /// Replaces the disk of a node by an older copy of it. No consensus protocol survives that in general.
-    fn put_back(&mut self, place: usize, node: u64, window: &Window) {
+    fn roll_back_disk(&mut self, fault_index: usize, node: u64, window: &Window) {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
         let host = self.host(node);
-        let Some(image) = host.images.remove(&place) else { return };
+        let Some(image) = host.images.remove(&fault_index) else { return };
         if host.disk.replace(image) {
             self.effects.count(window.id, FaultKind::OldDisk);
             self.checkers.roll_back(node);
         }
     }
 
-    fn rot(&mut self, node: u64, window: &Window) {
+    fn inject_bit_rot(&mut self, node: u64, window: &Window) {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
         let mut random = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
