@@ -214,10 +214,10 @@ impl<V> History<V> {
     }
 
     /// Returns the index of the last command, if its changes alone have more than `bytes` bytes.
-    pub(crate) fn last_above(&self, bytes: usize) -> Option<LogIndex> {
+    pub(crate) fn oversized_last_command(&self, bytes: usize) -> Option<LogIndex> {
         let last = self.changes.back()?.0.at;
-        let own = self.changes.iter().rev().take_while(|(change, _)| change.at == last);
-        (own.map(|(_, length)| length).sum::<usize>() > bytes).then_some(last)
+        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last);
+        (last_changes.map(|(_, length)| length).sum::<usize>() > bytes).then_some(last)
     }
 
     /// Returns the size of the changes in bytes.

@@ -89,8 +89,8 @@ impl Rules {
 
     /// Returns whether two binaries run the same state machine, in any version. An empty name matches every name.
     pub(crate) fn is_same_machine(&self, other: &Rules) -> bool {
-        let is_silent = self.name.is_empty() || other.name.is_empty();
-        is_silent || self.has_name(&other.name) || other.has_name(&self.name)
+        let is_unnamed = self.name.is_empty() || other.name.is_empty();
+        is_unnamed || self.has_name(&other.name) || other.has_name(&self.name)
     }
 
     /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
@@ -179,7 +179,7 @@ impl RulesInForce {
 pub enum OtherRules {
     /// The cluster runs a different state machine.
     #[error("the cluster runs the state machine {cluster:?}, but this binary runs {}: start a binary with the cluster's state machine",
-        described(.own))]
+        describe_name(.own))]
     Name {
         /// Name of the cluster's state machine.
         cluster: String,
@@ -188,7 +188,7 @@ pub enum OtherRules {
     },
     /// This binary does not support the active version.
     #[error("the cluster runs version {version} of {name:?}, but this binary supports {}: start a binary that supports version {version}",
-        range(*.oldest, *.latest))]
+        describe_range(*.oldest, *.latest))]
     Version {
         /// Name of the state machine.
         name: String,
@@ -220,11 +220,11 @@ impl OtherRules {
     }
 }
 
-fn described(name: &str) -> String {
+fn describe_name(name: &str) -> String {
     if name.is_empty() { "one without a name".to_owned() } else { format!("{name:?}") }
 }
 
-fn range(oldest: u16, latest: u16) -> String {
+fn describe_range(oldest: u16, latest: u16) -> String {
     if oldest == latest { format!("only version {latest}") } else { format!("versions {oldest} to {latest}") }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Callers {
     last_request: RequestId,
     started: Instant,
     latencies: Latencies,
-    write_began: Option<Instant>,
+    write_started_at: Option<Instant>,
     duplicate_id: Option<(Instant, NodeId)>,
     raft_violation: Option<(Instant, NodeId)>,
     pub(super) describe_host: Option<DescribeHost>,
@@ -43,7 +43,7 @@ impl Callers {
             last_request: RequestId::default(),
             started: now,
             latencies: Latencies::new(now),
-            write_began: None,
+            write_started_at: None,
             duplicate_id: None,
             raft_violation: None,
             describe_host: None,
@@ -101,7 +101,7 @@ impl Callers {
     }
 
     /// Collects what only the node knows about its requests.
-    pub(super) fn note_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
+    pub(super) fn on_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
         self.latencies.advance(now);
         node.drain_timings(&mut |timing| match timing {
             RequestTiming::QueryWaits(id) => {
@@ -115,17 +115,17 @@ impl Callers {
         });
     }
 
-    pub(super) fn note_write_began(&mut self, now: Instant) {
-        self.write_began = Some(now);
+    pub(super) fn on_write_started(&mut self, now: Instant) {
+        self.write_started_at = Some(now);
     }
 
-    pub(super) fn note_written(&mut self, now: Instant) {
-        if let Some(began) = self.write_began.take() {
+    pub(super) fn on_written(&mut self, now: Instant) {
+        if let Some(began) = self.write_started_at.take() {
             self.latencies.record(Operation::Sync, now.saturating_since(began));
         }
     }
 
-    pub(super) fn note_event(&mut self, now: Instant, own: NodeId, event: &Event) {
+    pub(super) fn on_event(&mut self, now: Instant, own: NodeId, event: &Event) {
         if let Event::Alarm { from, .. } = event {
             self.raft_violation = Some((now, *from));
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {

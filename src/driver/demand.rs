@@ -23,7 +23,7 @@ const ENTRY_BYTES_MAX: usize = 16 * 1024;
 #[derive(Default)]
 pub(crate) struct Demand {
     /// Number of further batches for which the node counts as busy.
-    busy_for: u8,
+    busy_batches_left: u8,
     busy_until: Instant,
     /// Kind of the write that the node has just returned.
     write: Option<OperationKind>,
@@ -31,7 +31,12 @@ pub(crate) struct Demand {
 
 impl Demand {
     /// Notes an input that a node with these indexes is about to handle.
-    pub(super) fn note(&mut self, now: Instant, input: &Input, indexes: impl FnOnce() -> Option<Indexes>) {
+    pub(super) fn on_input(
+        &mut self,
+        now: Instant,
+        input: &Input,
+        indexes: impl FnOnce() -> Option<Indexes>,
+    ) {
         let is_concurrent = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
         let is_busy = if let Input::Request { request, .. } = input {
             !matches!(request, Request::Propose(_)) || is_concurrent()
@@ -42,13 +47,13 @@ impl Demand {
             false
         };
         if is_busy {
-            self.busy_for = BUSY_BATCHES;
+            self.busy_batches_left = BUSY_BATCHES;
             self.busy_until = now + BUSY_TIME;
         }
     }
 
     /// Notes an output that the node is about to return.
-    pub(super) fn note_output(&mut self, now: Instant, output: &Output) {
+    pub(super) fn on_output(&mut self, now: Instant, output: &Output) {
         if let Output::Write(batch) = output {
             let is_idle = self.is_idle_during(now, batch);
             self.write = Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
@@ -65,8 +70,8 @@ impl Demand {
         let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
         let has_more = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
-        let was_busy = self.busy_for > 0 && now < self.busy_until;
-        self.busy_for = self.busy_for.saturating_sub(1);
+        let was_busy = self.busy_batches_left > 0 && now < self.busy_until;
+        self.busy_batches_left = self.busy_batches_left.saturating_sub(1);
         is_short && !has_more && !was_busy
     }
 }
@@ -96,7 +101,7 @@ mod tests {
         let commit = LogIndex::new(7);
         let last = LogIndex::new(7 + uncommitted);
         let mut demand = Demand::default();
-        demand.note(Instant::ORIGIN, input, || {
+        demand.on_input(Instant::ORIGIN, input, || {
             Some(Indexes { last, persisted: last, commit, applied: commit })
         });
         (0..100).find(|_| demand.is_idle_during(Instant::ORIGIN, &batch(1, 10)))
@@ -124,7 +129,7 @@ mod tests {
         let input =
             Input::Request { id: RequestId::new(1), from: Caller::Operator, request: Request::Status };
         let mut demand = Demand::default();
-        demand.note(Instant::ORIGIN, &input, || None);
+        demand.on_input(Instant::ORIGIN, &input, || None);
         assert!(!demand.is_idle_during(Instant::ORIGIN + BUSY_TIME / 2, &batch(1, 10)));
         assert!(demand.is_idle_during(Instant::ORIGIN + BUSY_TIME, &batch(1, 10)));
     }

@@ -108,8 +108,8 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         };
         if let Err(DriverError::Panicked(text)) = &result {
             let now = self.clock.now();
-            if let Err(again) = catch_panic(|| self.node.observe_panic(now, text)) {
-                tracing::error!("an observer of the node also panicked: {again}");
+            if let Err(error) = catch_panic(|| self.node.observe_panic(now, text)) {
+                tracing::error!("an observer of the node also panicked: {error}");
             }
         }
         self.inbox.close();
@@ -193,7 +193,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     fn complete(&mut self, result: NodeInput) -> Result<(), DriverError> {
         let now = self.clock.now();
         if let Some(Input::Written(_)) = result.observed() {
-            self.callers.note_written(now);
+            self.callers.on_written(now);
         }
         self.handle_at(now, result)
     }
@@ -235,19 +235,19 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Store(task)) => {
                     let kind = self.demand.kind_of(&task);
                     if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
-                        self.callers.note_write_began(self.observed_at);
+                        self.callers.on_write_started(self.observed_at);
                     }
                     self.workers.start_task(task, kind);
                 }
                 Some(NodeOutput::Job(job)) => self.workers.start_job(job),
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => {
-                    self.callers.note_event(self.observed_at, self.node.config().id, &event);
+                    self.callers.on_event(self.observed_at, self.node.config().id, &event);
                     self.node.log(&event, &self.audit);
                 }
                 Some(NodeOutput::Settled) => {
                     let now = self.clock.now();
-                    self.callers.note_settled(now, &mut *self.node);
+                    self.callers.on_settled(now, &mut *self.node);
                     self.node.observe_settled(now);
                     if let Some(peer) = undelivered.pop_first() {
                         self.handle(Input::Unreachable(peer))?;

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use tokio::sync::oneshot;
 
 /// Time after which a job ends its batch, so that the first callers get their answers.
-const SLICE: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 /// Size of the thread's stack in bytes. It is that of a main thread, where a state machine may have run before.
 pub(super) const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time for which a node that stops waits for its state machine.
@@ -19,7 +19,7 @@ type Job = Box<dyn FnOnce(&mut dyn FnMut() -> bool) + Send>;
 pub(super) struct ExecutorThread {
     jobs: mpsc::Sender<Job>,
     /// Closes when the thread has ended.
-    gone: oneshot::Receiver<()>,
+    stopped: oneshot::Receiver<()>,
 }
 
 impl ExecutorThread {
@@ -27,16 +27,16 @@ impl ExecutorThread {
     #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
     pub(super) fn start() -> std::io::Result<ExecutorThread> {
         let (jobs, inbox) = mpsc::channel::<Job>();
-        let (alive, gone) = oneshot::channel::<()>();
+        let (alive, stopped) = oneshot::channel::<()>();
         let work = in_context(move || {
             for job in inbox {
                 let began = std::time::Instant::now();
-                job(&mut || began.elapsed() < SLICE);
+                job(&mut || began.elapsed() < TIME_SLICE);
             }
             drop(alive);
         });
         std::thread::Builder::new().name("rivven machine".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
-        Ok(ExecutorThread { jobs, gone })
+        Ok(ExecutorThread { jobs, stopped })
     }
 
     pub(super) fn run(&self, job: Job) {
@@ -46,7 +46,7 @@ impl ExecutorThread {
     /// Waits until the queued jobs have run, and the thread has ended.
     pub(super) async fn stop(self) {
         drop(self.jobs);
-        let _ = self.gone.await;
+        let _ = self.stopped.await;
     }
 }
 

@@ -48,7 +48,7 @@ pub struct Handle {
     announced: Arc<Mutex<Option<Sender>>>,
     /// The last lineage that was announced among the inputs.
     #[cfg(feature = "quic-base")]
-    stamp: Arc<Mutex<Option<crate::node::Lineage>>>,
+    lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
     /// The certificates of the connected callers.
     #[cfg(feature = "quic-base")]
@@ -67,7 +67,7 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
         callers: Arc::new(Semaphore::new(CALLERS_MAX)),
         announced: Arc::default(),
         #[cfg(feature = "quic-base")]
-        stamp: Arc::default(),
+        lineage: Arc::default(),
         audit: Arc::default(),
         #[cfg(feature = "quic-base")]
         expiries: super::expiries::Expiries::default(),
@@ -96,14 +96,14 @@ impl Handle {
     pub(crate) async fn message(
         &self,
         own: crate::base::id::NodeId,
-        stamp: Option<crate::node::Lineage>,
+        lineage: Option<crate::node::Lineage>,
         message: Input,
     ) {
         let Ok(slots) = self.inputs.reserve_many(2).await else { return };
         // The lock keeps other messages from coming between an announcement and its message.
-        let mut announced = lock(&self.stamp);
-        let announcement =
-            (core::mem::replace(&mut *announced, stamp) != stamp).then(|| Input::peer_lineage(own, stamp));
+        let mut announced = lock(&self.lineage);
+        let announcement = (core::mem::replace(&mut *announced, lineage) != lineage)
+            .then(|| Input::peer_lineage(own, lineage));
         for (slot, input) in slots.zip(announcement.into_iter().chain([message])) {
             slot.send(Inbound::Input(input));
         }
@@ -152,9 +152,9 @@ impl Handle {
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> Option<Inbound> {
         let mut audited = source.begin(&request);
-        if let Some((question, topics)) = audited.ask_for_topics(&request) {
-            let reply_to: ReplyTo = Box::new(move |reply| topics.answered(&reply));
-            self.enqueue(&Caller::Operator.into(), question, reply_to).await;
+        if let Some((lookup, topics)) = audited.topic_lookup(&request) {
+            let reply_to: ReplyTo = Box::new(move |reply| topics.on_reply(&reply));
+            self.enqueue(&Caller::Operator.into(), lookup, reply_to).await;
         }
         let reply_to: ReplyTo = Box::new(move |reply| {
             audited.end(&reply);
@@ -175,7 +175,7 @@ impl Handle {
                 return None;
             }
         }
-        let _turn = self.callers.acquire().await;
+        let _permit = self.callers.acquire().await;
         for count in 1..=2 {
             let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };
             // The lock keeps other requests from coming between an announcement and its request.

@@ -13,7 +13,7 @@ use crate::node::Vitals;
 /// Length of a period. The vitals cover the current one and the one before it.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Each power of two of microseconds is divided into this many buckets.
-const STEPS: u64 = 4;
+const BUCKETS_PER_DOUBLING: u64 = 4;
 /// Number of buckets. The last one begins at two hours.
 const BUCKETS: usize = 128;
 
@@ -139,14 +139,14 @@ fn histograms() -> PerOperation<Histogram> {
 
 fn bucket_of(time: Duration) -> usize {
     let micros = saturating_u64(time.as_micros());
-    let shift = micros.max(STEPS).ilog2() - STEPS.ilog2();
-    to_usize(u64::from(shift) * STEPS + (micros >> shift)).min(BUCKETS - 1)
+    let shift = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
+    to_usize(u64::from(shift) * BUCKETS_PER_DOUBLING + (micros >> shift)).min(BUCKETS - 1)
 }
 
 /// Returns the shortest time that is too long for a bucket.
 fn end_of(bucket: usize) -> Duration {
-    let shift = (to_u64(bucket) / STEPS).saturating_sub(1);
-    Duration::from_micros((to_u64(bucket) - shift * STEPS + 1) << shift)
+    let shift = (to_u64(bucket) / BUCKETS_PER_DOUBLING).saturating_sub(1);
+    Duration::from_micros((to_u64(bucket) - shift * BUCKETS_PER_DOUBLING + 1) << shift)
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use crate::swim;
 
 /// Logs an event of a node.
 #[expect(clippy::too_many_lines, reason = "a table with one message for each event")]
-pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metadata, audit: &AuditLog) {
-    let term = standing.map(|standing| standing.term.value());
+pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Metadata, audit: &AuditLog) {
+    let term = soft_state.map(|soft_state| soft_state.term.value());
     let _inside = tracing::error_span!("raft", term).entered();
     match event {
         Event::Alarm { from, refusal } => {
@@ -25,7 +25,7 @@ pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metad
         Event::FormationRefused(refusal) => tracing::warn!("{refusal}"),
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
         Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
-        Event::RecordsRepaired { partition, offsets, from } => repair(*partition, offsets, *from),
+        Event::RecordsRepaired { partition, offsets, from } => log_repair(*partition, offsets, *from),
         Event::SnapshotRepaired { at } => {
             tracing::warn!("the damaged snapshot at index {at} was saved again")
         }
@@ -80,7 +80,7 @@ pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metad
             "this node was catching up to index {snapshot}, and continues with its database at index {rows}; later changes \
              of the database are lost"
         ),
-        Event::Resigning { to, unfitness } => resignation(*to, *unfitness),
+        Event::Resigning { to, unfitness } => log_resignation(*to, *unfitness),
         Event::MessageDenied { from } => audit.message_denied(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
@@ -89,34 +89,34 @@ pub(super) fn event(event: &Event, standing: Option<SoftState>, metadata: &Metad
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
-        Event::Metadata { deltas, .. } => changes(deltas, metadata),
-        Event::Formed { voters } => tracing::info!(voters = ?numbers(voters), "the cluster has formed"),
+        Event::Metadata { deltas, .. } => log_changes(deltas, metadata),
+        Event::Formed { voters } => tracing::info!(voters = ?node_ids(voters), "the cluster has formed"),
         Event::TakenIn => tracing::info!("this node has joined the cluster"),
-        Event::Standing(standing) => leader(standing),
-        Event::Membership(membership) => members(membership),
+        Event::Standing(soft_state) => log_leader(soft_state),
+        Event::Membership(membership) => log_members(membership),
         Event::Gossip(_) => tracing::debug!(?event),
     }
 }
 
-fn leader(standing: &SoftState) {
-    match (standing.role, standing.leader) {
+fn log_leader(soft_state: &SoftState) {
+    match (soft_state.role, soft_state.leader) {
         (Role::Leader, _) => tracing::info!("this node is the leader"),
         (_, Some(leader)) => tracing::info!("node {leader} is the leader"),
         (role, None) => tracing::info!(%role, "this node knows no leader"),
     }
 }
 
-fn members(membership: &Membership) {
-    let voters = numbers(membership.voters());
-    let learners = numbers(membership.learners());
+fn log_members(membership: &Membership) {
+    let voters = node_ids(membership.voters());
+    let learners = node_ids(membership.learners());
     tracing::info!(?voters, ?learners, is_joint = membership.is_joint(), "the members have changed");
 }
 
-fn numbers<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
+fn node_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
     nodes.into_iter().map(|node| node.value()).collect()
 }
 
-fn resignation(to: NodeId, unfitness: Option<Unfitness>) {
+fn log_resignation(to: NodeId, unfitness: Option<Unfitness>) {
     match unfitness {
         Some(unfitness) => {
             tracing::warn!("this leader transfers its leadership to node {to}, because {unfitness}")
@@ -127,20 +127,20 @@ fn resignation(to: NodeId, unfitness: Option<Unfitness>) {
     }
 }
 
-fn changes(deltas: &[Delta], metadata: &Metadata) {
+fn log_changes(deltas: &[Delta], metadata: &Metadata) {
     for change in deltas {
-        delta(*change, metadata);
+        log_delta(*change, metadata);
     }
 }
 
-fn repair(PartitionId { topic, number }: PartitionId, offsets: &Range<Offset>, from: NodeId) {
+fn log_repair(PartitionId { topic, number }: PartitionId, offsets: &Range<Offset>, from: NodeId) {
     let offsets = offsets.start.value()..offsets.end.value();
     tracing::warn!(
         "the damaged records {offsets:?} of partition {number} of topic {topic} were repaired from node {from}"
     );
 }
 
-fn delta(delta: Delta, metadata: &Metadata) {
+fn log_delta(delta: Delta, metadata: &Metadata) {
     let (Delta::Partition(id) | Delta::MayHaveLost(id)) = delta else {
         tracing::debug!(?delta);
         return;

@@ -93,7 +93,7 @@ pub fn list() -> Vec<Metric> {
 /// An [`Observer`] that updates the metrics of a node once a second, and sets its gauges to 0 when it has stopped.
 #[derive(Clone, Copy, Debug)]
 pub struct Meter {
-    next: Option<Instant>,
+    next_update_at: Option<Instant>,
     /// Time of the first update.
     started: Instant,
     /// Whether the node had halted or left at the last update.
@@ -108,7 +108,7 @@ pub struct Meter {
 impl Default for Meter {
     fn default() -> Meter {
         Meter {
-            next: None,
+            next_update_at: None,
             started: Instant::ORIGIN,
             had_ended: false,
             has_gossip: false,
@@ -144,13 +144,13 @@ impl<S: StateMachine> Observer<S> for Meter {
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         let has_ended = node.halted().is_some() || node.has_left();
-        if self.next.is_none_or(|next| next <= now) || has_ended != self.had_ended {
-            if self.next.is_none() {
+        if self.next_update_at.is_none_or(|next| next <= now) || has_ended != self.had_ended {
+            if self.next_update_at.is_none() {
                 self.started = now;
                 export_zeros();
             }
             gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started).as_secs_f64());
-            self.next = Some(now + INTERVAL);
+            self.next_update_at = Some(now + INTERVAL);
             self.had_ended = has_ended;
             self.has_gossip = node.gossip().is_some();
             export(node, &mut Totals(self.totals.iter_mut()));
@@ -223,68 +223,68 @@ fn export<S: StateMachine>(node: &Node<S>, totals: &mut Totals<'_>) {
 }
 
 fn export_machine(machine: &MachineStatus, sessions: usize) {
-    gauge!("rivven_diverged").set(flag(machine.difference.is_some()));
-    gauge!("rivven_address_conflicts").set(float(machine.address_conflicts.len()));
-    gauge!("rivven_sessions").set(float(sessions));
+    gauge!("rivven_diverged").set(flag_as_f64(machine.difference.is_some()));
+    gauge!("rivven_address_conflicts").set(count_as_f64(machine.address_conflicts.len()));
+    gauge!("rivven_sessions").set(count_as_f64(sessions));
 }
 
 fn export_log(bytes: u64, is_disk_full: bool) {
-    gauge!("rivven_log_bytes").set(large(bytes));
-    gauge!("rivven_disk_full").set(flag(is_disk_full));
+    gauge!("rivven_log_bytes").set(u64_as_f64(bytes));
+    gauge!("rivven_disk_full").set(flag_as_f64(is_disk_full));
 }
 
 fn export_health(health: &Health, totals: &mut Totals<'_>) {
-    gauge!("rivven_ready").set(flag(health.ready.is_ok()));
+    gauge!("rivven_ready").set(flag_as_f64(health.ready.is_ok()));
     for kind in Problem::KINDS {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
-        gauge!("rivven_problems", "kind" => *kind).set(float(count));
+        gauge!("rivven_problems", "kind" => *kind).set(count_as_f64(count));
     }
     let is_independent = |problem: &Problem| matches!((problem, &health.lineage), (Problem::OtherCluster { lineage: Some(other), .. }, Some(own)) if other.is_independent_of(own));
-    gauge!("rivven_independent_cluster").set(flag(health.problems.iter().any(is_independent)));
+    gauge!("rivven_independent_cluster").set(flag_as_f64(health.problems.iter().any(is_independent)));
     gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
-    gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
+    gauge!("rivven_state_unreadable").set(flag_as_f64(health.unreadable_state.is_some()));
     gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());
-    gauge!("rivven_state_bytes").set(large(health.state_bytes));
-    gauge!("rivven_state_fetching").set(flag(health.state_bytes_fetched.is_some()));
-    gauge!("rivven_state_fetched_bytes").set(large(health.state_bytes_fetched.unwrap_or_default()));
+    gauge!("rivven_state_bytes").set(u64_as_f64(health.state_bytes));
+    gauge!("rivven_state_fetching").set(flag_as_f64(health.state_bytes_fetched.is_some()));
+    gauge!("rivven_state_fetched_bytes").set(u64_as_f64(health.state_bytes_fetched.unwrap_or_default()));
     totals.export(&counter!("rivven_state_sent_bytes_total"), health.state_bytes_sent);
-    gauge!("rivven_state_near_limit").set(flag(health.is_state_near_limit));
+    gauge!("rivven_state_near_limit").set(flag_as_f64(health.is_state_near_limit));
     totals.export(&counter!("rivven_scrubbed_bytes_total"), health.integrity.scrubbed_bytes);
     totals.export(&counter!("rivven_scrub_passes_total"), health.integrity.passes);
-    gauge!("rivven_scrub_remaining_bytes").set(large(health.integrity.remaining_bytes));
-    gauge!("rivven_damaged_batches").set(large(health.integrity.damaged_batches));
+    gauge!("rivven_scrub_remaining_bytes").set(u64_as_f64(health.integrity.remaining_bytes));
+    gauge!("rivven_damaged_batches").set(u64_as_f64(health.integrity.damaged_batches));
     totals.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
     let usage = health.database.unwrap_or_default();
-    gauge!("rivven_database_free_bytes").set(large(usage.free_bytes.unwrap_or_default()));
-    gauge!("rivven_database_journal_bytes").set(large(usage.journal_bytes));
-    gauge!("rivven_database_retained_bytes").set(large(usage.retained_bytes));
+    gauge!("rivven_database_free_bytes").set(u64_as_f64(usage.free_bytes.unwrap_or_default()));
+    gauge!("rivven_database_journal_bytes").set(u64_as_f64(usage.journal_bytes));
+    gauge!("rivven_database_retained_bytes").set(u64_as_f64(usage.retained_bytes));
     totals.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
 }
 
 fn export_metadata(metadata: &Metadata) {
-    gauge!("rivven_topics").set(float(metadata.topics().count()));
-    gauge!("rivven_partitions").set(float(metadata.partitions()));
-    gauge!("rivven_partitions_leaderless").set(float(metadata.leaderless_count()));
+    gauge!("rivven_topics").set(count_as_f64(metadata.topics().count()));
+    gauge!("rivven_partitions").set(count_as_f64(metadata.partitions()));
+    gauge!("rivven_partitions_leaderless").set(count_as_f64(metadata.leaderless_count()));
 }
 
 fn export_raft(status: &Status) {
     let (up, down): (Vec<_>, Vec<_>) =
         status.peers.iter().partition(|peer| matches!(peer.state, LinkState::Up { .. }));
-    gauge!("rivven_links", "state" => "up").set(float(up.len()));
-    gauge!("rivven_links", "state" => "down").set(float(down.len()));
+    gauge!("rivven_links", "state" => "up").set(count_as_f64(up.len()));
+    gauge!("rivven_links", "state" => "down").set(count_as_f64(down.len()));
     let raft = status.raft.as_ref();
-    gauge!("rivven_is_member").set(flag(raft.is_some()));
-    gauge!("rivven_refused").set(flag(status.refusal.is_some()));
-    gauge!("rivven_is_leader").set(flag(raft.is_some_and(|raft| raft.role == Role::Leader)));
-    gauge!("rivven_has_leader").set(flag(raft.is_some_and(|raft| raft.leader.is_some())));
+    gauge!("rivven_is_member").set(flag_as_f64(raft.is_some()));
+    gauge!("rivven_refused").set(flag_as_f64(status.refusal.is_some()));
+    gauge!("rivven_is_leader").set(flag_as_f64(raft.is_some_and(|raft| raft.role == Role::Leader)));
+    gauge!("rivven_has_leader").set(flag_as_f64(raft.is_some_and(|raft| raft.leader.is_some())));
     let Some(raft) = raft else { return };
-    gauge!("rivven_term").set(large(raft.term.value()));
-    gauge!("rivven_log_last_index").set(large(raft.indexes.last.value()));
-    gauge!("rivven_log_durable_index").set(large(raft.indexes.persisted.value()));
-    gauge!("rivven_commit_index").set(large(raft.indexes.commit.value()));
-    gauge!("rivven_applied_index").set(large(raft.indexes.applied.value()));
-    gauge!("rivven_voters").set(float(raft.voters.len()));
-    gauge!("rivven_learners").set(float(raft.learners.len()));
+    gauge!("rivven_term").set(u64_as_f64(raft.term.value()));
+    gauge!("rivven_log_last_index").set(u64_as_f64(raft.indexes.last.value()));
+    gauge!("rivven_log_durable_index").set(u64_as_f64(raft.indexes.persisted.value()));
+    gauge!("rivven_commit_index").set(u64_as_f64(raft.indexes.commit.value()));
+    gauge!("rivven_applied_index").set(u64_as_f64(raft.indexes.applied.value()));
+    gauge!("rivven_voters").set(count_as_f64(raft.voters.len()));
+    gauge!("rivven_learners").set(count_as_f64(raft.learners.len()));
 }
 
 fn export_counters(status: &Status, totals: &mut Totals<'_>) {
@@ -318,10 +318,10 @@ fn export_gossip(swim: &Swim, totals: &mut Totals<'_>) {
         *by_state.entry(member.state).or_default() += 1;
     }
     for (state, count) in by_state {
-        gauge!("rivven_members", "state" => state.to_string()).set(float(count));
+        gauge!("rivven_members", "state" => state.to_string()).set(count_as_f64(count));
     }
     gauge!("rivven_member_health").set(f64::from(swim.health()));
-    gauge!("rivven_gossip_backlog").set(float(swim.backlog()));
+    gauge!("rivven_gossip_backlog").set(count_as_f64(swim.backlog()));
     let swim::Stats { sent, sent_bytes, received, foreign, forged, flooding, misdirected, .. } = swim.stats();
     totals.export(&counter!("rivven_gossip_datagrams_sent_total"), *sent);
     totals.export(&counter!("rivven_gossip_sent_bytes_total"), *sent_bytes);
@@ -359,19 +359,19 @@ fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
         under_replicated += usize::from(racks.is_under_replicated(&view.partition, factor));
         below_min += usize::from(in_sync < view.min_in_sync);
     }
-    gauge!("rivven_replicas").set(float(replicas.iter().count()));
-    gauge!("rivven_replicas_leading").set(float(leading));
-    gauge!("rivven_partitions_under_replicated").set(float(under_replicated));
-    gauge!("rivven_partitions_below_min_in_sync").set(float(below_min));
+    gauge!("rivven_replicas").set(count_as_f64(replicas.iter().count()));
+    gauge!("rivven_replicas_leading").set(count_as_f64(leading));
+    gauge!("rivven_partitions_under_replicated").set(count_as_f64(under_replicated));
+    gauge!("rivven_partitions_below_min_in_sync").set(count_as_f64(below_min));
 }
 
 /// Converts a condition for a gauge.
-fn flag(holds: bool) -> f64 {
-    f64::from(u8::from(holds))
+fn flag_as_f64(condition: bool) -> f64 {
+    f64::from(u8::from(condition))
 }
 
 /// Converts a count for a gauge, which is a float. Counts above 2^32 are capped, but none gets that far.
-fn float(count: usize) -> f64 {
+fn count_as_f64(count: usize) -> f64 {
     f64::from(saturating_u32(count))
 }
 
@@ -381,6 +381,6 @@ fn float(count: usize) -> f64 {
     clippy::cast_precision_loss,
     reason = "nothing else turns a u64 into a float"
 )]
-fn large(value: u64) -> f64 {
+fn u64_as_f64(value: u64) -> f64 {
     value as f64
 }

@@ -75,7 +75,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         let (node, observer) = self.parts();
         if let Some(input) = input.observed() {
             observer.input(now, input);
-            demand.note(now, input, || node.indexes());
+            demand.on_input(now, input, || node.indexes());
         }
         node.handle(now, input);
     }
@@ -90,7 +90,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         let (node, observer) = self.parts();
         node.poll_observed(|output| {
             observer.output(observed_at, output);
-            demand.note_output(observed_at, output);
+            demand.on_output(observed_at, output);
         })
     }
 

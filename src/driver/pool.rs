@@ -31,14 +31,14 @@ pub(super) struct Pool {
     /// Each thread has a clone.
     alive: mpsc::Sender<!>,
     /// Closes when the pool is dropped and all threads have ended.
-    gone: Option<mpsc::Receiver<!>>,
+    stopped: Option<mpsc::Receiver<!>>,
 }
 
 impl Pool {
     /// Starts the thread that stays.
     pub(super) fn start() -> std::io::Result<Pool> {
-        let (alive, gone) = mpsc::channel(1);
-        let pool = Pool { shared: Arc::default(), alive, gone: Some(gone) };
+        let (alive, stopped) = mpsc::channel(1);
+        let pool = Pool { shared: Arc::default(), alive, stopped: Some(stopped) };
         pool.add_thread(Duration::MAX)?;
         Ok(pool)
     }
@@ -61,9 +61,9 @@ impl Pool {
 
     /// Waits until the queued jobs have run, and the threads have ended.
     pub(super) async fn stop(mut self) {
-        let Some(mut gone) = self.gone.take() else { return };
+        let Some(mut stopped) = self.stopped.take() else { return };
         drop(self);
-        gone.recv().await;
+        stopped.recv().await;
     }
 
     fn add_thread(&self, idle_time: Duration) -> std::io::Result<()> {

@@ -24,7 +24,7 @@ const FILES_MAX: usize = 8;
 /// Minimum time between two flights that are written because of an alarm.
 const ALARM_INTERVAL: Duration = Duration::from_secs(600);
 /// File name extension of flights.
-const ENDING: &str = ".flight";
+const EXTENSION: &str = ".flight";
 
 /// Settings of a recorder.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -82,24 +82,24 @@ type FlightSender = oneshot::Sender<Result<Written, RecorderError>>;
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
-    wanted: Arc<FlightRequests>,
+    requests: Arc<FlightRequests>,
     node: Handle,
 }
 
 #[derive(Default)]
 struct FlightRequests {
-    /// Whether `by` has requests. It is checked after each drain, so that the list is locked only when necessary.
-    is_wanted: AtomicBool,
-    by: Mutex<Vec<FlightSender>>,
+    /// Whether `waiters` has requests. It is checked after each drain, so that the list is locked only when necessary.
+    has_waiters: AtomicBool,
+    waiters: Mutex<Vec<FlightSender>>,
     /// Whether a flight is being written. There is only one at a time.
     is_writing: AtomicBool,
     /// Whether the recorder has ended.
-    is_over: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 impl FlightRequests {
-    fn list(&self) -> MutexGuard<'_, Vec<FlightSender>> {
-        lock(&self.by)
+    fn lock_waiters(&self) -> MutexGuard<'_, Vec<FlightSender>> {
+        lock(&self.waiters)
     }
 }
 
@@ -111,10 +111,10 @@ impl Trigger {
     /// [`RecorderError`] if it cannot be written, or the node has stopped.
     pub async fn write(&self) -> Result<Written, RecorderError> {
         let (sender, receiver) = oneshot::channel();
-        self.wanted.list().push(sender);
-        self.wanted.is_wanted.store(true, Ordering::Release);
-        if self.wanted.is_over.load(Ordering::Acquire) {
-            self.wanted.list().clear();
+        self.requests.lock_waiters().push(sender);
+        self.requests.has_waiters.store(true, Ordering::Release);
+        if self.requests.is_closed.load(Ordering::Acquire) {
+            self.requests.lock_waiters().clear();
         }
         // Any request wakes the driver: an idle one would not check for requested flights.
         let _ = self.node.request(Caller::Operator, Request::Status).await;
@@ -126,7 +126,7 @@ impl Trigger {
 pub struct Recorder {
     ring: Ring,
     settings: Settings,
-    wanted: Arc<FlightRequests>,
+    requests: Arc<FlightRequests>,
     alarm: Option<String>,
     alarmed_at: Option<Instant>,
 }
@@ -138,50 +138,50 @@ impl Recorder {
     /// key.
     #[must_use]
     pub fn new(settings: Settings, node: Handle, key: Key) -> (Recorder, Trigger) {
-        let wanted = Arc::<FlightRequests>::default();
-        let trigger = Trigger { wanted: Arc::clone(&wanted), node };
+        let requests = Arc::<FlightRequests>::default();
+        let trigger = Trigger { requests: Arc::clone(&requests), node };
         let ring = Ring::new(settings.bytes, settings.payloads, key);
-        (Recorder { ring, settings, wanted, alarm: None, alarmed_at: None }, trigger)
+        (Recorder { ring, settings, requests, alarm: None, alarmed_at: None }, trigger)
     }
 
-    fn note_alarm(&mut self, now: Instant, what: String) {
+    fn on_alarm(&mut self, now: Instant, description: String) {
         if self.alarmed_at.is_none_or(|last| now.saturating_since(last) >= ALARM_INTERVAL) {
-            self.alarm = Some(what);
+            self.alarm = Some(description);
             self.alarmed_at = Some(now);
         }
     }
 
     /// Takes the requests for a flight, and its reason. Usually there are none.
-    fn take_wanted(&mut self) -> Option<(Reason, Vec<FlightSender>)> {
-        if self.wanted.is_writing.load(Ordering::Acquire) {
+    fn take_requests(&mut self) -> Option<(Reason, Vec<FlightSender>)> {
+        if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
         }
-        if let Some(what) = self.alarm.take() {
-            return Some((Reason::Alarm(what), Vec::new()));
+        if let Some(description) = self.alarm.take() {
+            return Some((Reason::Alarm(description), Vec::new()));
         }
-        if !self.wanted.is_wanted.swap(false, Ordering::Acquire) {
+        if !self.requests.has_waiters.swap(false, Ordering::Acquire) {
             return None;
         }
-        let by = core::mem::take(&mut *self.wanted.list());
-        Some((Reason::Asked, by))
+        let waiters = core::mem::take(&mut *self.requests.lock_waiters());
+        Some((Reason::Asked, waiters))
     }
 
     /// Writes the recorded steps to a file on a separate thread.
-    fn write_in_background(&mut self, reason: Reason, by: Vec<FlightSender>) {
+    fn write_in_background(&mut self, reason: Reason, waiters: Vec<FlightSender>) {
         let settings = self.settings.clone();
-        let wanted = Arc::clone(&self.wanted);
-        wanted.is_writing.store(true, Ordering::Release);
+        let requests = Arc::clone(&self.requests);
+        requests.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
         let write = move || {
             let written = tape.map_or(Err(RecorderError::Nothing), |tape| write(&settings, tape));
-            wanted.is_writing.store(false, Ordering::Release);
-            for waiting in by {
+            requests.is_writing.store(false, Ordering::Release);
+            for waiting in waiters {
                 let _ = waiting.send(written.clone());
             }
         };
         if std::thread::Builder::new().name("flight".to_owned()).spawn(write).is_err() {
             // The closure is dropped with its senders, so the waiting requests fail.
-            self.wanted.is_writing.store(false, Ordering::Release);
+            self.requests.is_writing.store(false, Ordering::Release);
         }
     }
 
@@ -203,8 +203,8 @@ impl Recorder {
 /// Fails all waiting requests.
 impl Drop for Recorder {
     fn drop(&mut self) {
-        self.wanted.is_over.store(true, Ordering::Release);
-        self.wanted.list().clear();
+        self.requests.is_closed.store(true, Ordering::Release);
+        self.requests.lock_waiters().clear();
     }
 }
 
@@ -219,7 +219,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
 
     fn output(&mut self, now: Instant, output: &Output) {
         if let Output::Event(Event::Alarm { from, refusal }) = output {
-            self.note_alarm(now, format!("node {from} violated the Raft protocol: {refusal:?}"));
+            self.on_alarm(now, format!("node {from} violated the Raft protocol: {refusal:?}"));
         }
         self.ring.output(output);
     }
@@ -229,8 +229,8 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.free_discarded();
         if let Some(halt) = node.halted() {
             self.write_last(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
-        } else if let Some((reason, by)) = self.take_wanted() {
-            self.write_in_background(reason, by);
+        } else if let Some((reason, waiters)) = self.take_requests() {
+            self.write_in_background(reason, waiters);
             self.ring.settled(node);
         }
     }
@@ -256,10 +256,10 @@ fn describe(mut halt: Halt, payloads: Payloads) -> String {
 
 /// Writes the recorded steps to a file, and logs the result.
 fn write(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
-    let why = tape.reason().to_string();
+    let reason = tape.reason().to_string();
     match save(&settings.folder, tape) {
         Ok(written) => {
-            tracing::warn!("{} steps were recorded in {}: {why}", written.steps, written.path.display());
+            tracing::warn!("{} steps were recorded in {}: {reason}", written.steps, written.path.display());
             Ok(written)
         }
         Err(error) => {
@@ -276,16 +276,16 @@ fn write(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
     clippy::disallowed_methods,
     reason = "a recording is a file, named by the clock"
 )]
-fn save(folder: &Path, tape: Tape) -> io::Result<Written> {
+fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
     use std::fs;
     use std::os::unix::fs::OpenOptionsExt as _;
     use std::time::{SystemTime, UNIX_EPOCH};
 
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(directory)?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let name = format!("node{}-{:013}{ENDING}", tape.node(), since.as_millis());
-    let path = folder.join(&name);
-    let partial = folder.join(format!("{name}.partial"));
+    let name = format!("node{}-{:013}{EXTENSION}", tape.node(), since.as_millis());
+    let path = directory.join(&name);
+    let partial = directory.join(format!("{name}.partial"));
     let write = || {
         let open = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
         let mut file = open?;
@@ -301,18 +301,19 @@ fn save(folder: &Path, tape: Tape) -> io::Result<Written> {
         // A partial flight is useless, and takes space that may be scarce.
         let _ = fs::remove_file(&partial);
     })?;
-    let files = fs::read_dir(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
+    let files = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));
     let mut flights: Vec<PathBuf> = files.filter(|path| is_flight(path)).collect();
     // Earlier recordings may have another node ID, or a later time if the clock was set back.
-    flights
-        .sort_by_cached_key(|it| (*it == path, it.to_string_lossy().rsplit('-').next().map(str::to_owned)));
+    flights.sort_by_cached_key(|flight| {
+        (*flight == path, flight.to_string_lossy().rsplit('-').next().map(str::to_owned))
+    });
     let surplus = flights.len().saturating_sub(FILES_MAX);
     flights.into_iter().take(surplus).try_for_each(fs::remove_file)?;
     Ok(Written { path, steps, bytes })
 }
 
 fn is_flight(path: &Path) -> bool {
-    path.to_string_lossy().ends_with(ENDING)
+    path.to_string_lossy().ends_with(EXTENSION)
 }
 
 #[cfg(test)]
@@ -423,9 +424,9 @@ mod tests {
         for (seconds, is_writing, is_due) in
             [(0, true, false), (1, false, true), (599, false, false), (600, false, true)]
         {
-            recorder.wanted.is_writing.store(is_writing, Ordering::Release);
+            recorder.requests.is_writing.store(is_writing, Ordering::Release);
             Observer::<Panics>::output(&mut recorder, Instant::ORIGIN + Duration::from_secs(seconds), &alarm);
-            assert_eq!(recorder.take_wanted().is_some(), is_due, "after {seconds} s");
+            assert_eq!(recorder.take_requests().is_some(), is_due, "after {seconds} s");
         }
     }
 
@@ -444,7 +445,7 @@ mod tests {
         for first in [0, 9_000_000_000_000_u64] {
             let (mut recorder, _, folder) = record(&Cluster::form(vec![Panics::InApply]), Payloads::Hashed);
             let path = |number: u64| {
-                folder.path().join(format!("node{}-{:013}{ENDING}", 9 + number, first + number))
+                folder.path().join(format!("node{}-{:013}{EXTENSION}", 9 + number, first + number))
             };
             let earlier: Vec<_> = (0..).take(FILES_MAX).map(path).collect();
             for path in &earlier {

@@ -8,7 +8,7 @@
 //! # The idea
 //!
 //! The *primary* thread runs the tasks that are ready, so that a leader's appends are sent. Then it leaves the runtime,
-//! writes, and enters the runtime again with the result. If it is away for [`TAKEOVER`], the *standby* thread runs the
+//! writes, and enters the runtime again with the result. If it is away for [`TAKEOVER_DELAY`], the *standby* thread runs the
 //! tasks until it returns. Go's scheduler treats blocking system calls in the same way.
 //!
 //! ```text
@@ -16,7 +16,7 @@
 //!   standby                           ├─ TAKEOVER ─┤ tasks ───────────┘
 //! ```
 //!
-//! The standby thread wakes up once per `TAKEOVER` while there are such writes, and not at all otherwise.
+//! The standby thread wakes up once per `TAKEOVER_DELAY` while there are such writes, and not at all otherwise.
 //!
 //! The primary thread writes only if the node has served no reads, records or concurrent writes for 10 ms or four
 //! batches, and not after two consecutive syncs above 2 ms.
@@ -36,7 +36,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::base::primitives::{lock, unpoisoned};
 
 /// Time for which the primary thread may be away before the standby thread runs the tasks.
-const TAKEOVER: Duration = Duration::from_millis(20);
+const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 /// Number of tasks after which the runtime polls sockets and timers. A request reaches the followers in fewer. Tokio's
 /// default of 61 delays heartbeats too much when each task has a megabyte of records to send.
 const EVENT_INTERVAL: u32 = 16;
@@ -113,10 +113,10 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
         let _ = sender.send(task.await);
         shared.finish();
     });
-    let own = Arc::clone(&runtime);
+    let primary_runtime = Arc::clone(&runtime);
     let shared = Arc::clone(&threads);
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
-    let primary = primary.spawn(move || shared.run_primary(&own))?;
+    let primary = primary.spawn(move || shared.run_primary(&primary_runtime))?;
     threads.stand_by(&runtime);
     // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
     if !lock(&threads.state).is_away {
@@ -203,7 +203,7 @@ impl Threads {
     fn wait_for_takeover(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_finished {
-            state = match state.left_at.and_then(|left_at| TAKEOVER.checked_sub(left_at.elapsed())) {
+            state = match state.left_at.and_then(|left_at| TAKEOVER_DELAY.checked_sub(left_at.elapsed())) {
                 Some(rest) => unpoisoned(self.has_changed.wait_timeout(state, rest)).0,
                 None if state.is_away => return true,
                 None => {

@@ -44,13 +44,14 @@ impl ThreadWorkers {
 
 impl Workers for ThreadWorkers {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
-        self.threads.on_store(kind, task);
+        self.threads.submit(kind, task);
     }
 
     fn start_job(&mut self, job: NodeJob) {
         let outbox = self.outbox.clone();
-        self.threads
-            .run(job.uses_state_machine(), move |continues| drop(outbox.send(job.run_while(continues))));
+        self.threads.run(job.uses_state_machine(), move |should_continue| {
+            drop(outbox.send(job.run_while(should_continue)))
+        });
     }
 
     async fn next_result(&mut self) -> NodeInput {

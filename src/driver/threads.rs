@@ -27,7 +27,7 @@ impl<T: Operation> Threads<T> {
         Ok(Threads { store: Some(StorageThread::start(storage, outbox, maintenance)?), executor: None, pool })
     }
 
-    pub(super) fn on_store(&self, kind: OperationKind, operation: T) {
+    pub(super) fn submit(&self, kind: OperationKind, operation: T) {
         if let Some((thread, _)) = &self.store {
             thread.send(kind, operation);
         }
@@ -51,9 +51,9 @@ impl<T: Operation> Threads<T> {
 
     /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
-        if let Some((thread, gone)) = self.store.take() {
+        if let Some((thread, stopped)) = self.store.take() {
             drop(thread);
-            let _ = gone.await;
+            let _ = stopped.await;
         }
         let executor = self.executor.take();
         let pool = self.pool.take();

@@ -81,8 +81,8 @@ pub fn watched() -> (Watcher, Watched) {
 impl Leadership {
     fn of<S: StateMachine>(node: &Node<S>) -> Leadership {
         let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
-        let leads = role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
-        Leadership { term, leader, token: leads.then_some(term) }
+        let is_leader = role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
+        Leadership { term, leader, token: is_leader.then_some(term) }
     }
 }
 

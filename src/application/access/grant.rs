@@ -157,7 +157,7 @@ impl fmt::Display for Grant {
 /// A grant in JSON and other text formats.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "Grant")]
-struct Readable<T> {
+struct TextGrant<T> {
     access: Access,
     resource: Resource,
     prefix: T,
@@ -168,8 +168,8 @@ struct Readable<T> {
 /// A grant in the log and on the wire, where a struct cannot gain a field.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "Grant")]
-struct Compact<T> {
-    access: Scope,
+struct BinaryGrant<T> {
+    access: BinaryAccess,
     resource: Resource,
     prefix: T,
 }
@@ -177,7 +177,7 @@ struct Compact<T> {
 /// An [`Access`], and whether it is exact. Feature level 5 has the first two variants.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Scope {
+enum BinaryAccess {
     Read,
     Write,
     Exact(Access),
@@ -187,28 +187,28 @@ impl Serialize for Grant {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Grant { access, resource, ref prefix, is_exact } = *self;
         if serializer.is_human_readable() {
-            return Readable { access, resource, prefix, exact: is_exact }.serialize(serializer);
+            return TextGrant { access, resource, prefix, exact: is_exact }.serialize(serializer);
         }
         let access = match access {
-            _ if is_exact => Scope::Exact(access),
-            Access::Read => Scope::Read,
-            Access::Write => Scope::Write,
+            _ if is_exact => BinaryAccess::Exact(access),
+            Access::Read => BinaryAccess::Read,
+            Access::Write => BinaryAccess::Write,
         };
-        Compact { access, resource, prefix }.serialize(serializer)
+        BinaryGrant { access, resource, prefix }.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Grant {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Grant, D::Error> {
         if deserializer.is_human_readable() {
-            let Readable { access, resource, prefix, exact } = Readable::deserialize(deserializer)?;
+            let TextGrant { access, resource, prefix, exact } = TextGrant::deserialize(deserializer)?;
             return Ok(Grant { access, resource, prefix, is_exact: exact });
         }
-        let Compact { access, resource, prefix } = Compact::<String>::deserialize(deserializer)?;
+        let BinaryGrant { access, resource, prefix } = BinaryGrant::<String>::deserialize(deserializer)?;
         Ok(match access {
-            Scope::Read => Grant::new(Access::Read, resource, prefix),
-            Scope::Write => Grant::new(Access::Write, resource, prefix),
-            Scope::Exact(access) => Grant::exact(access, resource, prefix),
+            BinaryAccess::Read => Grant::new(Access::Read, resource, prefix),
+            BinaryAccess::Write => Grant::new(Access::Write, resource, prefix),
+            BinaryAccess::Exact(access) => Grant::exact(access, resource, prefix),
         })
     }
 }

@@ -21,7 +21,7 @@ pub struct Permissions<'a> {
     /// Its grants for prefixes. [`names`](Self::names) has the exact ones, and those for producing are omitted.
     pub grants: &'a [Grant],
     /// The first grant of a later feature level, and those after it. They are apart, so that no authorizer misreads them.
-    pub(crate) further: &'a [Grant],
+    pub(crate) later_grants: &'a [Grant],
     /// The session of the command, if it has one.
     pub session: Option<LogIndex>,
     /// The version of the state machine that applies the command or answers the query.
@@ -32,9 +32,9 @@ impl<'a> Permissions<'a> {
     /// Creates permissions with no session and version 1, for example to test an authorizer.
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
-        let plain = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
-        let (grants, further) = grants.split_at(plain);
-        Permissions { caller, grants, further, session: None, version: 1 }
+        let first_later = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
+        let (grants, later_grants) = grants.split_at(first_later);
+        Permissions { caller, grants, later_grants, session: None, version: 1 }
     }
 
     /// Iterates over the prefixes to which the client has at least this access.
@@ -52,7 +52,7 @@ impl<'a> Permissions<'a> {
         access: Access,
         resource: Resource,
     ) -> impl Iterator<Item = &'a Grant> + use<'a> {
-        let grants = self.grants.iter().chain(self.further);
+        let grants = self.grants.iter().chain(self.later_grants);
         grants.filter(move |grant| grant.includes(access, resource))
     }
 
@@ -86,13 +86,13 @@ impl<'a> Permissions<'a> {
             return Ok(());
         }
         let resource = if resource == Resource::Produce { Resource::Topic } else { resource };
-        Err(self.lacks(access, format_args!("{resource} {}", quoted(name))))
+        Err(self.missing_permission(access, format_args!("{resource} {}", quoted(name))))
     }
 
     /// Returns the denial for a missing permission.
-    pub(crate) fn lacks(&self, access: Access, what: impl fmt::Display) -> Denial {
+    pub(crate) fn missing_permission(&self, access: Access, resource: impl fmt::Display) -> Denial {
         Denial::new(format!(
-            "{} may not {access} {what}; `access show` lists its grants, and an operator adds one with `access grant`",
+            "{} may not {access} {resource}; `access show` lists its grants, and an operator adds one with `access grant`",
             self.caller
         ))
     }
@@ -159,13 +159,16 @@ impl Authorizer {
 /// Denies everything.
 impl Default for Authorizer {
     fn default() -> Authorizer {
-        Authorizer::new(|permissions, _| permissions.no_rules(), |permissions, _| permissions.no_rules())
+        Authorizer::new(
+            |permissions, _| permissions.deny_without_authorizer(),
+            |permissions, _| permissions.deny_without_authorizer(),
+        )
     }
 }
 
 impl Permissions<'_> {
     /// Returns the verdict of a state machine without rules.
-    pub(crate) fn no_rules(&self) -> Result<(), Denial> {
+    pub(crate) fn deny_without_authorizer(&self) -> Result<(), Denial> {
         Err(Denial::new(format!(
             "{} is restricted, and the state machine has no authorizer for this request; add one, or lift the \
              restriction",

@@ -46,12 +46,12 @@ impl fmt::Display for Revocation {
 /// that has none either, the client is unrestricted. Clones share their memory.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Policy {
-    clients: SharedMap<Principal, Arc<Entry>>,
+    clients: SharedMap<Principal, Arc<ClientGrants>>,
     revoked: SharedMap<Revocation, ()>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Entry {
+struct ClientGrants {
     grants: Vec<Grant>,
     is_unrestricted: bool,
 }
@@ -77,7 +77,7 @@ pub enum Change {
 impl Change {
     /// Returns the feature level that this change needs.
     pub(crate) fn level(&self) -> u16 {
-        let highest = |grants: &[Grant], least| grants.iter().map(Grant::level).fold(least, u16::max);
+        let highest = |grants: &[Grant], minimum| grants.iter().map(Grant::level).fold(minimum, u16::max);
         match self {
             Change::Restrict(_, grants) => highest(grants, ACCESS_CONTROL),
             Change::Grant(_, grants) | Change::Withdraw(_, grants) => highest(grants, ACCESS_CHANGES),
@@ -168,7 +168,7 @@ impl Policy {
         (!entry.is_unrestricted).then_some(&entry.grants[..])
     }
 
-    fn entry_of(&self, client: &Principal) -> Option<&Arc<Entry>> {
+    fn entry_of(&self, client: &Principal) -> Option<&Arc<ClientGrants>> {
         self.clients.get(client).or_else(|| self.clients.get(&Caller::Client.into()))
     }
 
@@ -200,8 +200,10 @@ impl Policy {
         if self.revoked.is_empty() || *sender == Caller::Operator.into() {
             return Ok(());
         }
-        let mut possible = revocations_of(sender).skip(usize::from(!with_name));
-        let Some(revocation) = possible.find(|it| self.revoked.get(it).is_some()) else { return Ok(()) };
+        let mut candidates = revocations_of(sender).skip(usize::from(!with_name));
+        let Some(revocation) = candidates.find(|revocation| self.revoked.get(revocation).is_some()) else {
+            return Ok(());
+        };
         let advice = match revocation {
             Revocation::Name(_) => {
                 "ask an operator to reinstate it, since no certificate with this name works"
@@ -250,7 +252,7 @@ impl Policy {
     }
 
     fn check_grants(&self, client: &Principal, grants: &[Grant]) -> Result<(), PolicyError> {
-        if grants.len() > GRANTS_MAX || grants.iter().any(|it| it.prefix.len() > PREFIX_BYTES_MAX) {
+        if grants.len() > GRANTS_MAX || grants.iter().any(|grant| grant.prefix.len() > PREFIX_BYTES_MAX) {
             return Err(PolicyError::TooLarge);
         }
         if self.clients.len() >= CLIENTS_MAX && self.clients.get(client).is_none() {
@@ -280,7 +282,7 @@ impl Policy {
         // `Permissions` and `split_off` cut the grants where a later feature level begins.
         grants.sort_by_key(Grant::level);
         let is_unrestricted = Grant::cover_everything(&grants);
-        self.clients.insert(*client, Arc::new(Entry { grants, is_unrestricted }));
+        self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));
     }
 
     /// Removes the grants that need at least this feature level, and returns the changes that add them.

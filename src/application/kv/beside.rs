@@ -14,11 +14,11 @@ use crate::base::id::LogIndex;
 use crate::base::primitives::{to_u64, to_usize};
 
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
-const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
+const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND];
 /// Size of the field after that prefix, which holds the length of the store's part.
 const LENGTH_BYTES: usize = 8;
 /// Index of the last change of a state machine that was restored. It counts as recent.
-const UNKNOWN: LogIndex = LogIndex::new(u64::MAX);
+const UNKNOWN_INDEX: LogIndex = LogIndex::new(u64::MAX);
 
 /// Runs the built-in key-value store next to your own state machine, on the same Raft log.
 ///
@@ -43,7 +43,7 @@ pub struct WithMap<S> {
     /// The active version.
     version: u16,
     /// Index of the last call that may have changed the user's state machine.
-    last_own: LogIndex,
+    last_machine_change: LogIndex,
 }
 
 /// The first version that has each of the two parts.
@@ -80,7 +80,7 @@ impl<S: StateMachine> WithMap<S> {
             map_since: 1,
             machine_since: 1,
             version: 1,
-            last_own: LogIndex::default(),
+            last_machine_change: LogIndex::default(),
         }
     }
 
@@ -132,16 +132,21 @@ impl<S: StateMachine> WithMap<S> {
         self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
     }
 
-    fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
+    fn route<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> Destination<'a> {
         Destination::of(self.first_versions(), version, bytes, own)
     }
 
-    fn query_part<'a>(&self, query: &'a [u8]) -> Destination<'a> {
-        self.part(self.version, query, query_of_own(query))
+    fn route_query<'a>(&self, query: &'a [u8]) -> Destination<'a> {
+        self.route(self.version, query, query_of_own(query))
     }
 
     /// Calls only the parts that the active version includes. The other one is not in snapshots, so it must not change.
-    fn each(&mut self, context: &Context, map: impl FnOnce(&mut KeyValue), machine: impl FnOnce(&mut S)) {
+    fn for_active_parts(
+        &mut self,
+        context: &Context,
+        map: impl FnOnce(&mut KeyValue),
+        machine: impl FnOnce(&mut S),
+    ) {
         if self.has_map(context.version) {
             map(&mut self.map);
         }
@@ -162,8 +167,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
-        self.last_own = context.index;
-        self.each(context, |part| part.raised(context), |part| part.raised(context));
+        self.last_machine_change = context.index;
+        self.for_active_parts(context, |part| part.raised(context), |part| part.raised(context));
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -171,20 +176,20 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        match self.part(context.version, command, command_of_own(command)) {
+        match self.route(context.version, command, command_of_own(command)) {
             Destination::Map(command) => self.map.apply_in(context, command),
             Destination::Machine(command) => {
-                self.last_own = context.index;
+                self.last_machine_change = context.index;
                 self.machine.apply_in(context, command)
             }
         }
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        match self.part(context.version, command, command_of_own(command)) {
+        match self.route(context.version, command, command_of_own(command)) {
             Destination::Map(command) => self.map.try_apply(context, command),
             Destination::Machine(command) => {
-                self.last_own = context.index;
+                self.last_machine_change = context.index;
                 self.machine.try_apply(context, command)
             }
         }
@@ -223,8 +228,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.last_own = context.index;
-        self.each(context, |_| {}, |part| part.deadline_reached(context));
+        self.last_machine_change = context.index;
+        self.for_active_parts(context, |_| {}, |part| part.deadline_reached(context));
     }
 
     fn runs_inline(&self) -> bool {
@@ -236,8 +241,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.last_own = context.index;
-        self.each(
+        self.last_machine_change = context.index;
+        self.for_active_parts(
             context,
             |part| part.session_ended(context, session),
             |part| part.session_ended(context, session),
@@ -245,18 +250,18 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn recovered(&mut self, context: &Context) {
-        self.each(context, |part| part.recovered(context), |part| part.recovered(context));
+        self.for_active_parts(context, |part| part.recovered(context), |part| part.recovered(context));
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        match self.part(self.version, command, command_of_own(command)) {
+        match self.route(self.version, command, command_of_own(command)) {
             Destination::Map(command) => self.map.grows(command),
             Destination::Machine(command) => self.machine.grows(command),
         }
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        match self.query_part(query) {
+        match self.route_query(query) {
             Destination::Map(query) => self.map.waits_for(query),
             Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
@@ -267,7 +272,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
         let mut keys = self.map.changed_keys(after)?;
-        if self.last_own > after {
+        if self.last_machine_change > after {
             match self.machine.changed_keys(after) {
                 Some(own) => keys.extend(own.iter().map(|key| own_query(key))),
                 None if self.reports_keys() => return None,
@@ -278,28 +283,28 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        match self.query_part(query) {
+        match self.route_query(query) {
             Destination::Map(query) => self.map.query_in(context, query),
             Destination::Machine(query) => self.machine.query_in(context, query),
         }
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        match self.query_part(query) {
+        match self.route_query(query) {
             Destination::Map(_) => None,
             Destination::Machine(query) => self.machine.freeze_query(context, query),
         }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        match self.query_part(query) {
+        match self.route_query(query) {
             Destination::Map(query) => self.map.query(query),
             Destination::Machine(query) => self.machine.query(query),
         }
     }
 
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        match self.query_part(query) {
+        match self.route_query(query) {
             Destination::Map(query) => self.map.query_again(query, seen),
             Destination::Machine(query) => self.machine.query_again(query, seen),
         }
@@ -321,7 +326,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let map = self.map.freeze();
         let machine = self.machine.freeze();
         Frozen::appending(move |bytes| {
-            bytes.extend_from_slice(&BOTH);
+            bytes.extend_from_slice(&COMBINED_PREFIX);
             let length_at = bytes.len();
             bytes.put_bytes(0, LENGTH_BYTES);
             map.append_to(bytes);
@@ -344,7 +349,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             self.map = map;
         }
         self.version = version;
-        self.last_own = UNKNOWN;
+        self.last_machine_change = UNKNOWN_INDEX;
         Ok(())
     }
 
@@ -376,7 +381,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             core::mem::swap(&mut self.map, map);
         }
         self.version = *version;
-        self.last_own = UNKNOWN;
+        self.last_machine_change = UNKNOWN_INDEX;
         true
     }
 }
@@ -414,11 +419,11 @@ pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
 
 /// Splits a combined snapshot into the bytes of the store and those of the user's state machine.
 fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
-    let torn = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
-    let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
-    let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+    let malformed = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
+    let rest = snapshot.strip_prefix(&COMBINED_PREFIX).ok_or_else(malformed)?;
+    let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(malformed)?;
     let length = to_usize(u64::from_le_bytes(*length));
-    rest.split_at_checked(length).ok_or_else(torn)
+    rest.split_at_checked(length).ok_or_else(malformed)
 }
 
 #[cfg(test)]

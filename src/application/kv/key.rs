@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::base::shared_map::SharedMap;
 
 /// Maximum length of a short key. With it, a [`Key`] is as large as a [`Bytes`].
-const SHORT_MAX: usize = 23;
+const SHORT_BYTES_MAX: usize = 23;
 
 /// A key in the store.
 ///
@@ -20,7 +20,7 @@ const SHORT_MAX: usize = 23;
 #[derive(Clone)]
 pub(super) enum Key {
     /// The bytes, padded with zeros, with the length in the last byte. These arrays sort in the same order as the keys.
-    Short([u8; SHORT_MAX + 1]),
+    Short([u8; SHORT_BYTES_MAX + 1]),
     Long(Bytes),
 }
 
@@ -28,9 +28,9 @@ impl Key {
     /// Returns the inline form of a key, or `None` if it is too long.
     pub(super) fn short(bytes: &[u8]) -> Option<Key> {
         let length = u8::try_from(bytes.len()).ok()?;
-        let mut short = [0; SHORT_MAX + 1];
-        let (last, places) = short.split_last_mut()?;
-        places.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        let mut short = [0; SHORT_BYTES_MAX + 1];
+        let (last, prefix) = short.split_last_mut()?;
+        prefix.get_mut(..bytes.len())?.copy_from_slice(bytes);
         *last = length;
         Some(Key::Short(short))
     }
@@ -49,7 +49,7 @@ impl Key {
 }
 
 /// Converts a short key to integers that sort in the same order and compare faster than bytes.
-fn in_words(short: &[u8; SHORT_MAX + 1]) -> [u64; 3] {
+fn in_words(short: &[u8; SHORT_BYTES_MAX + 1]) -> [u64; 3] {
     let (words, _) = short.as_chunks();
     core::array::from_fn(|word| words.get(word).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
 }
@@ -71,7 +71,7 @@ impl Deref for Key {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Key::Short(bytes) => &bytes[..usize::from(bytes[SHORT_MAX])],
+            Key::Short(bytes) => &bytes[..usize::from(bytes[SHORT_BYTES_MAX])],
             Key::Long(bytes) => bytes,
         }
     }
@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn key_of_any_length_preserves_its_bytes_order_and_encoding() {
         assert_eq!(size_of::<Key>(), size_of::<Bytes>());
-        let all = [0, 1, SHORT_MAX - 1, SHORT_MAX, SHORT_MAX + 1, 300].map(|length| vec![7; length]);
+        let all = [0, 1, SHORT_BYTES_MAX - 1, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1, 300]
+            .map(|length| vec![7; length]);
         let all: Vec<Bytes> =
             all.into_iter().chain([vec![7, 0], vec![8], vec![0; 24]]).map(Bytes::from).collect();
         for one in &all {

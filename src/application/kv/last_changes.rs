@@ -26,7 +26,7 @@ const GROUPS_MAX: usize = 4096;
 /// Maximum number of bytes that the keys of a group have in common.
 const DEPTH_MAX: usize = 16;
 /// Number of log entries for which groups are kept. No client that is connected falls so far behind.
-const KEPT: u64 = 1 << 20;
+const RETAINED_ENTRIES: u64 = 1 << 20;
 
 /// Last change of each group of keys, without those in the history.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -35,22 +35,27 @@ pub(super) struct LastChanges {
     /// Number of bytes that the keys of a new group have in common.
     depth: usize,
     /// Index at which the depth last changed.
-    changed: LogIndex,
+    depth_changed_at: LogIndex,
     /// Index up to which the changes of all keys are unknown.
-    unknown: LogIndex,
+    unknown_until: LogIndex,
 }
 
 impl LastChanges {
     /// Creates a summary that knows nothing about changes up to `index`.
     pub(super) fn begin(index: LogIndex) -> LastChanges {
-        LastChanges { groups: SharedMap::default(), depth: DEPTH_MAX, changed: index, unknown: index }
+        LastChanges {
+            groups: SharedMap::default(),
+            depth: DEPTH_MAX,
+            depth_changed_at: index,
+            unknown_until: index,
+        }
     }
 
     /// Records a change. Indexes must not decrease.
-    pub(super) fn note(&mut self, key: &Bytes, at: LogIndex) {
-        if self.depth < DEPTH_MAX && is_old(self.changed, at) {
+    pub(super) fn record(&mut self, key: &Bytes, at: LogIndex) {
+        if self.depth < DEPTH_MAX && is_old(self.depth_changed_at, at) {
             self.depth = DEPTH_MAX;
-            self.changed = at;
+            self.depth_changed_at = at;
         }
         let group = &key[..key.len().min(self.depth)];
         self.groups.insert(Bytes::copy_from_slice(group), at);
@@ -64,37 +69,40 @@ impl LastChanges {
         let groups = core::mem::take(&mut self.groups);
         for (group, at) in groups.iter() {
             if is_old(*at, now) {
-                self.unknown = self.unknown.max(*at);
+                self.unknown_until = self.unknown_until.max(*at);
             } else {
                 self.groups.insert(group.clone(), *at);
             }
         }
         while self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) / 2 {
             self.depth = self.depth * 3 / 4;
-            self.changed = now;
+            self.depth_changed_at = now;
             let groups = core::mem::take(&mut self.groups);
             for (group, at) in groups.iter() {
-                let joined = group.slice(..group.len().min(self.depth));
-                let last = self.groups.get(&joined).copied().unwrap_or_default();
-                self.groups.insert(joined, last.max(*at));
+                let merged = group.slice(..group.len().min(self.depth));
+                let last = self.groups.get(&merged).copied().unwrap_or_default();
+                self.groups.insert(merged, last.max(*at));
             }
         }
     }
 
     /// Checks that no key of a range has changed after an index, apart from the changes in the history.
-    pub(super) fn are_before(&self, range: &Range, index: LogIndex) -> bool {
+    pub(super) fn is_unchanged_after(&self, range: &Range, index: LogIndex) -> bool {
         let start = range.start();
         let is_before = |at: &LogIndex| *at <= index;
-        let around = (0..start.len().min(DEPTH_MAX)).filter_map(|length| self.groups.get(&start[..length]));
+        let shorter_prefixes =
+            (0..start.len().min(DEPTH_MAX)).filter_map(|length| self.groups.get(&start[..length]));
         let within = self.groups.iter_from(start.clone()).take_while(|(group, _)| range.contains(group));
         // A group of long keys can begin before the first key of the range.
         let first = self.groups.get(&start[..start.len().min(DEPTH_MAX)]);
-        self.unknown <= index && around.chain(first).all(is_before) && within.map(|(_, at)| at).all(is_before)
+        self.unknown_until <= index
+            && shorter_prefixes.chain(first).all(is_before)
+            && within.map(|(_, at)| at).all(is_before)
     }
 }
 
 fn is_old(at: LogIndex, now: LogIndex) -> bool {
-    now.value().saturating_sub(at.value()) > KEPT
+    now.value().saturating_sub(at.value()) > RETAINED_ENTRIES
 }
 
 #[cfg(test)]
@@ -112,9 +120,9 @@ mod tests {
     #[test]
     fn change_affects_the_ranges_that_contain_its_key() {
         let mut last = LastChanges::begin(index(10));
-        last.note(&key("config/limit"), index(20));
-        last.note(&key("a key that is longer than its group"), index(30));
-        let changed = |range: &Range, after| !last.are_before(range, index(after));
+        last.record(&key("config/limit"), index(20));
+        last.record(&key("a key that is longer than its group"), index(30));
+        let changed = |range: &Range, after| !last.is_unchanged_after(range, index(after));
         for range in [Range::all(), Range::prefix("config/"), Range::key("config/limit")] {
             assert!(changed(&range, 19), "{range:?}");
         }
@@ -130,22 +138,22 @@ mod tests {
     #[test]
     fn many_unrelated_keys_use_bounded_memory_and_hide_no_change() {
         let mut last = LastChanges::begin(index(0));
-        last.note(&key("config/limit"), index(1));
+        last.record(&key("config/limit"), index(1));
         for at in 2..50_000_u64 {
             let key = format!("load/{:016x}", at.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            last.note(&Bytes::from(key), index(at));
+            last.record(&Bytes::from(key), index(at));
             assert!(last.groups.len() <= GROUPS_MAX);
         }
-        assert!(last.are_before(&Range::prefix("config/"), index(1)));
-        assert!(last.are_before(&Range::key("config/limit"), index(1)));
-        assert!(!last.are_before(&Range::key("config/limit"), index(0)));
-        assert!(!last.are_before(&Range::prefix("load/"), index(49_998)));
-        last.note(&key("another"), index(50_000 + KEPT));
+        assert!(last.is_unchanged_after(&Range::prefix("config/"), index(1)));
+        assert!(last.is_unchanged_after(&Range::key("config/limit"), index(1)));
+        assert!(!last.is_unchanged_after(&Range::key("config/limit"), index(0)));
+        assert!(!last.is_unchanged_after(&Range::prefix("load/"), index(49_998)));
+        last.record(&key("another"), index(50_000 + RETAINED_ENTRIES));
         assert_eq!(last.depth, DEPTH_MAX, "the load may be over");
         for at in 0..5000 {
-            last.note(&Bytes::from(format!("{at:04}")), index(50_001 + KEPT + at));
+            last.record(&Bytes::from(format!("{at:04}")), index(50_001 + RETAINED_ENTRIES + at));
         }
-        assert!(!last.are_before(&Range::key("config/limit"), index(1)), "it is too old to be known");
-        assert!(last.are_before(&Range::key("config/limit"), index(50_000 + KEPT)));
+        assert!(!last.is_unchanged_after(&Range::key("config/limit"), index(1)), "it is too old to be known");
+        assert!(last.is_unchanged_after(&Range::key("config/limit"), index(50_000 + RETAINED_ENTRIES)));
     }
 }

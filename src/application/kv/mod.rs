@@ -135,7 +135,7 @@ pub const SYSTEM_PREFIX: &str = "rivven/";
 /// covers transactions and watches.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
-    keys: SharedMap<Key, Stored>,
+    keys: SharedMap<Key, VersionedEntry>,
     /// `None` before the first transaction.
     tracked: Option<Tracked>,
     /// `None` before the first command at feature level [`SYSTEM_KEYS`].
@@ -147,15 +147,15 @@ pub struct KeyValue {
 
 /// A value in the store.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Stored {
+struct VersionedEntry {
     entry: Entry,
     /// Number of times that the key was set since it was created.
     version: u64,
 }
 
-impl From<Entry> for Stored {
-    fn from(entry: Entry) -> Stored {
-        Stored { entry, version: 1 }
+impl From<Entry> for VersionedEntry {
+    fn from(entry: Entry) -> VersionedEntry {
+        VersionedEntry { entry, version: 1 }
     }
 }
 
@@ -195,7 +195,7 @@ impl KeyValue {
         self.stored(key).map(|stored| &stored.entry)
     }
 
-    fn stored(&self, key: &[u8]) -> Option<&Stored> {
+    fn stored(&self, key: &[u8]) -> Option<&VersionedEntry> {
         Key::find(&self.keys, key)
     }
 
@@ -225,7 +225,7 @@ fn untracked(value: Bytes) -> Entry {
 }
 
 /// Longest command, in bytes, whose ephemeral keys do not count as growing the state.
-const HELD_BYTES: usize = 1024;
+const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
 /// Approximate size of an entry in an answer, without its key and value, in bytes.
 const ENTRY_BYTES: usize = 24;
 
@@ -288,7 +288,7 @@ impl StateMachine for KeyValue {
 
     /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
     fn grows(&self, command: &[u8]) -> bool {
-        let is_long = command.len() > HELD_BYTES;
+        let is_long = command.len() > EPHEMERAL_COMMAND_BYTES_MAX;
         let puts = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
         match Transaction::decode(command) {
             Some(transaction) => transaction
@@ -312,8 +312,8 @@ impl StateMachine for KeyValue {
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let Some(Ok(Query::Watch { range, after })) = Query::decode(query) else { return None };
-        let has_news = self.changes_after(&range, after).ok()?.next().is_some();
-        (!has_news).then(|| range.common_prefix())
+        let has_changes = self.changes_after(&range, after).ok()?.next().is_some();
+        (!has_changes).then(|| range.common_prefix())
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {

@@ -27,7 +27,7 @@ impl Oversized {
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
-        let copy = history.last_above(bytes_max).map(|last| (history.clone(), last));
+        let copy = history.oversized_last_command(bytes_max).map(|last| (history.clone(), last));
         let before = history.len();
         trim(history);
         // Any dropped change leaves a gap behind an earlier copy, even a change of the same log entry.

@@ -13,17 +13,17 @@ pub(super) const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0"
 /// Adds the prefix that makes [`WithMap`](super::WithMap) route a command to your state machine.
 #[must_use]
 pub fn own_command(command: &[u8]) -> Bytes {
-    marked(&[OWN_COMMAND], command)
+    with_prefix(&[OWN_COMMAND], command)
 }
 
 /// Adds the prefix that makes [`WithMap`](super::WithMap) route a query to your state machine.
 #[must_use]
 pub fn own_query(query: &[u8]) -> Bytes {
-    marked(OWN_QUERY, query)
+    with_prefix(OWN_QUERY, query)
 }
 
-fn marked(mark: &[u8], bytes: &[u8]) -> Bytes {
-    [mark, bytes].concat().into()
+fn with_prefix(prefix: &[u8], bytes: &[u8]) -> Bytes {
+    [prefix, bytes].concat().into()
 }
 
 /// Strips the prefix of [`own_command`], or returns `None` if it is missing.

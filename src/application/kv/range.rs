@@ -37,8 +37,8 @@ impl Range {
     pub fn prefix(prefix: impl Into<Bytes>) -> Range {
         let start = prefix.into();
         // The first key after all of these has a greater last byte. A byte of 255 has no successor.
-        let kept = start.iter().rposition(|byte| *byte < u8::MAX);
-        let end = kept.map_or(End::Open, |last| {
+        let last_below_max = start.iter().rposition(|byte| *byte < u8::MAX);
+        let end = last_below_max.map_or(End::Open, |last| {
             let mut end = start[..=last].to_vec();
             end[last] += 1;
             End::Before(end.into())

@@ -102,12 +102,12 @@ impl KeyValue {
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut bytes = 0;
-        let found: Box<dyn Iterator<Item = &Change<Entry>>> =
+        let matching: Box<dyn Iterator<Item = &Change<Entry>>> =
             match self.oversized.after(self.history()?, after) {
-                Some(all) => Box::new(all.filter(|change| self.has(range, &change.key))),
+                Some(all) => Box::new(all.filter(|change| self.includes(range, &change.key))),
                 None => Box::new(self.changes_after(range, after)?),
             };
-        for change in found {
+        for change in matching {
             let mut change = change.clone();
             if bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
@@ -130,12 +130,12 @@ impl KeyValue {
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
         // Compacted changes do not matter if they were all outside the range.
-        let are_elsewhere = |last_changes: &LastChanges| last_changes.are_before(range, after);
+        let are_elsewhere = |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after);
         let is_complete = after >= history.kept() || self.last_changes.as_ref().is_some_and(are_elsewhere);
         if !is_complete {
             return Err(Compacted { after, kept: history.kept() }.into());
         }
-        Ok(history.retained_after(after).filter(|change| self.has(range, &change.key)))
+        Ok(history.retained_after(after).filter(|change| self.includes(range, &change.key)))
     }
 
     /// Returns the current entries of a range, in order.
@@ -149,7 +149,7 @@ impl KeyValue {
     }
 
     /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
-    fn has(&self, range: &Range, key: &[u8]) -> bool {
+    fn includes(&self, range: &Range, key: &[u8]) -> bool {
         range.contains(key) && !(self.skips_system(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 

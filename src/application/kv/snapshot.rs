@@ -7,7 +7,7 @@ use super::key::Key;
 use super::last_changes::LastChanges;
 use super::oversized::Oversized;
 use super::transaction::Entry;
-use super::{ENTRY_BYTES, KeyValue, Stored, Tracked, untracked};
+use super::{ENTRY_BYTES, KeyValue, Tracked, VersionedEntry, untracked};
 use crate::application::state_machine::RestoreError;
 use crate::base::codec;
 use crate::base::shared_map::SharedMap;
@@ -24,7 +24,7 @@ const WITH_VERSIONS: [u8; 2] = [0xff, 2];
 const ENTRY_BYTES_MIN: usize = 2;
 
 /// Serializes only a part of each value, for the older snapshot formats.
-struct Projected<'a, T>(&'a SharedMap<Key, Stored>, fn(&Stored) -> &T);
+struct Projected<'a, T>(&'a SharedMap<Key, VersionedEntry>, fn(&VersionedEntry) -> &T);
 
 impl<T: Serialize> Serialize for Projected<'_, T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -46,7 +46,8 @@ impl KeyValue {
 
     pub(super) fn append_snapshot(&self, bytes: &mut Vec<u8>) {
         // Reserve once, because a growing buffer would copy the state several times.
-        let entry = |(key, stored): (&Key, &Stored)| ENTRY_BYTES + key.len() + stored.entry.value.len();
+        let entry =
+            |(key, stored): (&Key, &VersionedEntry)| ENTRY_BYTES + key.len() + stored.entry.value.len();
         let entries: usize = self.keys.iter().map(entry).sum();
         let history = self.tracked.as_ref().map_or(0, |tracked| tracked.history.bytes());
         bytes.reserve(WITH_HISTORY.len() + entries + history);
@@ -67,20 +68,20 @@ impl KeyValue {
     }
 
     pub(super) fn read_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let wrong = |error: codec::CodecError| RestoreError(error.to_string());
+        let restore_error = |error: codec::CodecError| RestoreError(error.to_string());
         if let Some(snapshot) = snapshot.strip_prefix(&WITH_VERSIONS) {
-            let (keys, tracked, last_changes) = codec::decode_state(snapshot).map_err(wrong)?;
+            let (keys, tracked, last_changes) = codec::decode_state(snapshot).map_err(restore_error)?;
             *self = KeyValue::restored(keys, tracked, Some(last_changes));
             return Ok(());
         }
         if let Some(snapshot) = snapshot.strip_prefix(&WITH_HISTORY) {
             let (entries, tracked): (SortedMap<Key, Entry>, _) =
-                codec::decode_state(snapshot).map_err(wrong)?;
+                codec::decode_state(snapshot).map_err(restore_error)?;
             let keys = entries.into_iter().map(|(key, entry)| (key, entry.into())).collect();
             *self = KeyValue::restored(keys, Some(tracked), None);
             return Ok(());
         }
-        let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(wrong)?;
+        let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(restore_error)?;
         let keys = values.into_iter().map(|(key, value): (Bytes, _)| (key.into(), untracked(value).into()));
         let keys = keys.collect();
         *self = KeyValue::restored(keys, None, None);
@@ -88,7 +89,7 @@ impl KeyValue {
     }
 
     fn restored(
-        keys: SharedMap<Key, Stored>,
+        keys: SharedMap<Key, VersionedEntry>,
         tracked: Option<Tracked>,
         last_changes: Option<LastChanges>,
     ) -> KeyValue {

@@ -76,7 +76,7 @@ impl Log {
 
     /// Returns all keys with their values, as text.
     fn content(&self) -> String {
-        let text = |(key, stored): (&Key, &Stored)| {
+        let text = |(key, stored): (&Key, &VersionedEntry)| {
             format!("{}={}", key.escape_ascii(), stored.entry.value.escape_ascii())
         };
         self.map.keys.iter().map(text).collect::<Vec<String>>().join(" ")
@@ -638,7 +638,7 @@ fn only_commands_that_add_data_count_as_growing() {
     let map = KeyValue::default();
     let get = Command::Get { key: "k".into() }.encode();
     let delete = Transaction::new().then(Operation::delete("k")).encode();
-    let long = Transaction::new().then(Operation::hold("k", vec![7; HELD_BYTES])).encode();
+    let long = Transaction::new().then(Operation::hold("k", vec![7; EPHEMERAL_COMMAND_BYTES_MAX])).encode();
     for (command, grows) in [
         (get, false),
         (delete, false),

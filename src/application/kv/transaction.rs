@@ -28,9 +28,9 @@ pub const SCANNED_BYTES_MAX: usize = 1024 * 1024;
 ///
 /// [`Command`]: super::command::Command
 /// [`Answer::Malformed`]: super::command::Answer::Malformed
-const MARK: u8 = 0xc1;
+const TRANSACTION_PREFIX: u8 = 0xc1;
 /// First bytes of a [`Query`]. A query without them is a key.
-const QUERY_MARK: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
+const QUERY_PREFIX: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
 
 /// The value of a key, with the log indexes of its creation and its last modification.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -101,7 +101,7 @@ impl Transaction {
     /// Encodes the transaction for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        marked(&[MARK], self)
+        with_prefix(&[TRANSACTION_PREFIX], self)
     }
 
     /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
@@ -111,7 +111,7 @@ impl Transaction {
 
     /// Decodes a command, if it is a transaction.
     pub(super) fn decode(command: &[u8]) -> Option<Result<Transaction, CodecError>> {
-        command.strip_prefix(&[MARK]).map(codec::decode)
+        command.strip_prefix(&[TRANSACTION_PREFIX]).map(codec::decode)
     }
 }
 
@@ -321,12 +321,12 @@ impl Query {
     /// Encodes the query.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        marked(QUERY_MARK, self)
+        with_prefix(QUERY_PREFIX, self)
     }
 
     /// Decodes a query, unless it is a key.
     pub(super) fn decode(query: &[u8]) -> Option<Result<Query, CodecError>> {
-        query.strip_prefix(QUERY_MARK).map(codec::decode)
+        query.strip_prefix(QUERY_PREFIX).map(codec::decode)
     }
 }
 
@@ -335,12 +335,12 @@ impl Query {
 /// A single-key query for such a key would be misinterpreted, so read it with [`Command::Get`](super::command::Command::Get).
 #[must_use]
 pub fn looks_like_a_query(key: &[u8]) -> bool {
-    key.starts_with(QUERY_MARK) || super::query_of_own(key).is_some()
+    key.starts_with(QUERY_PREFIX) || super::query_of_own(key).is_some()
 }
 
 /// Encodes the answer to a transaction or a query.
 pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes {
-    marked(&[MARK], answer)
+    with_prefix(&[TRANSACTION_PREFIX], answer)
 }
 
 /// Decodes the result of a [`Transaction`], which is a [`Transacted`], or the result of a [`Query`].
@@ -350,14 +350,14 @@ pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes 
 /// Returns [`CodecError`] if the bytes are not such a result, because the cluster runs a different state machine or the
 /// node runs an older release.
 pub fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<Result<T, Refusal>, CodecError> {
-    match answer.strip_prefix(&[MARK]) {
+    match answer.strip_prefix(&[TRANSACTION_PREFIX]) {
         Some(answer) => codec::decode(answer),
         None => Err(CodecError::Malformed("the node does not support this kind of request".to_owned())),
     }
 }
 
-fn marked(mark: &[u8], value: &impl Serialize) -> Bytes {
-    let mut bytes = mark.to_vec();
+fn with_prefix(prefix: &[u8], value: &impl Serialize) -> Bytes {
+    let mut bytes = prefix.to_vec();
     codec::encode_into(value, &mut bytes);
     bytes.into()
 }

@@ -9,7 +9,7 @@ use super::transaction::{
     DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
     Test, Transacted, Transaction,
 };
-use super::{KeyValue, SYSTEM_PREFIX, Stored, Tracked, untracked};
+use super::{KeyValue, SYSTEM_PREFIX, Tracked, VersionedEntry, untracked};
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
 use crate::base::features::{EXACT_SCANS, INDEXES, LASTING_ATTACHMENTS};
@@ -19,12 +19,12 @@ use crate::base::primitives::to_u64;
 use crate::base::shared_map::SharedMap;
 
 /// Lower bound for the size limit of the history, in bytes.
-const HISTORY_BYTES: usize = 1024 * 1024;
+const HISTORY_BYTES_MIN: usize = 1024 * 1024;
 
 /// Replaces a value, reusing its allocation if the length is the same and no other reference to it exists. That is
 /// faster than freeing one buffer and allocating another.
-fn overwrite(place: &mut Bytes, value: &[u8]) {
-    *place = match core::mem::take(place).try_into_mut() {
+fn overwrite(slot: &mut Bytes, value: &[u8]) {
+    *slot = match core::mem::take(slot).try_into_mut() {
         Ok(mut old) if old.len() == value.len() => {
             old.copy_from_slice(value);
             old.freeze()
@@ -69,7 +69,8 @@ impl KeyValue {
         for operation in operations {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
-                    let session = self.lasting_session(context, &key).or(context.session.filter(|_| is_held));
+                    let session =
+                        self.protected_session(context, &key).or(context.session.filter(|_| is_held));
                     Outcome::Put(self.set(key, Some((value, session))))
                 }
                 Operation::Delete(range) => {
@@ -144,13 +145,13 @@ impl KeyValue {
     /// Sets a key outside of a transaction.
     fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         if self.has_history() {
-            let session = self.lasting_session(context, key);
+            let session = self.protected_session(context, key);
             self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
         } else {
             let counted = u64::from(self.has_versions());
             let at = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
             let mut before = None;
-            let overwrite = |stored: &mut Stored| {
+            let overwrite = |stored: &mut VersionedEntry| {
                 before = Some(stored.entry.value.len());
                 overwrite(&mut stored.entry.value, value);
                 stored.entry.modified = at;
@@ -178,7 +179,7 @@ impl KeyValue {
             Some(entry) => {
                 // Releases before 0.1.2 have no version counter, and all replicas must agree.
                 let version = if has_versions { version + 1 } else { 1 };
-                self.keys.insert(key.clone().into(), Stored { entry, version })
+                self.keys.insert(key.clone().into(), VersionedEntry { entry, version })
             }
             None => self.keys.remove(&key[..]),
         };
@@ -201,7 +202,7 @@ impl KeyValue {
     }
 
     /// Returns the session that a system key stays attached to when any client overwrites it.
-    fn lasting_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
+    fn protected_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let is_protected =
             context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
         is_protected.then(|| self.entry(key)?.session).flatten()
@@ -225,9 +226,9 @@ impl KeyValue {
         let Some(tracked) = &mut self.tracked else { return };
         match &mut self.last_changes {
             Some(last_changes) => {
-                let bytes_max = self.bytes.clamp(HISTORY_BYTES, CHANGE_BYTES_MAX);
+                let bytes_max = self.bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
                 self.oversized.trim(&mut tracked.history, bytes_max, |history| {
-                    history.trim_to(bytes_max, |change| last_changes.note(&change.key, change.at));
+                    history.trim_to(bytes_max, |change| last_changes.record(&change.key, change.at));
                 });
             }
             None => tracked.history.trim(),

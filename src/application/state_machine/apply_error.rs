@@ -2,7 +2,7 @@
 
 use core::fmt::Display;
 
-use super::panics::shortened;
+use super::panics::truncate_message;
 
 /// A node cannot apply a command, for a reason that other nodes may not have, such as an error of its disk.
 ///
@@ -15,7 +15,7 @@ pub struct ApplyError(String);
 impl ApplyError {
     /// Creates the error from its cause, or from a message for the operator.
     pub fn new(cause: impl Display) -> ApplyError {
-        ApplyError(shortened(&cause.to_string()))
+        ApplyError(truncate_message(&cause.to_string()))
     }
 
     pub(crate) fn into_message(self) -> String {

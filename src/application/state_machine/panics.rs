@@ -16,7 +16,7 @@ pub(crate) struct CallError {
 
 impl CallError {
     pub(crate) fn new(error: impl Display) -> CallError {
-        CallError { message: shortened(&error.to_string()) }
+        CallError { message: truncate_message(&error.to_string()) }
     }
 }
 
@@ -28,6 +28,6 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, CallError> {
     })
 }
 
-pub(super) fn shortened(message: &str) -> String {
+pub(super) fn truncate_message(message: &str) -> String {
     message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED};
+use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED_PREFIX};
 use super::format::is_cbor;
 use super::{Replicated, SnapshotFormat, depth, round_trip};
 use crate::application::access::{Authorizer, Denial, Permissions};
@@ -20,7 +20,7 @@ use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
 
 /// Limit below that level. Releases without a limit overflowed a stack of 8 MiB before it.
-const EARLIER_DEPTH_MAX: usize = 1 << 18;
+const LEGACY_DEPTH_MAX: usize = 1 << 18;
 /// Stack for each byte of a command that exceeds the limit below that level, and the least and most in total, in bytes.
 const EARLIER_STACK: (usize, usize, usize) = (4096, 16 << 20, 1 << 30);
 
@@ -97,11 +97,11 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let Ok((needs, used)) = codec::decode_prefix::<u16>(command) else {
+        let Ok((needed_version, used)) = codec::decode_prefix::<u16>(command) else {
             return Ok(encode(&CommandResult::<()>::Malformed));
         };
         // Check the version first, because an older binary may be unable to decode the command.
-        if needs > context.version {
+        if needed_version > context.version {
             return Ok(encode(&CommandResult::<()>::TooEarly(context.version)));
         }
         let command = &command[used..];
@@ -110,7 +110,7 @@ impl<T: Replicated> Typed<T> {
                 // An earlier release may have applied this command, so it must have the same result.
                 let (per_byte, least, most) = EARLIER_STACK;
                 stacker::grow(command.len().saturating_mul(per_byte).clamp(least, most), || {
-                    self.apply_decoded(context, encoding::decode_exactly(command, EARLIER_DEPTH_MAX).ok())
+                    self.apply_decoded(context, encoding::decode_exactly(command, LEGACY_DEPTH_MAX).ok())
                 })
             }
             decoded => self.apply_decoded(context, decoded.ok()),
@@ -182,7 +182,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         let command = command_of_own(command).unwrap_or(command);
-        match command.strip_prefix(&[TYPED]) {
+        match command.strip_prefix(&[TYPED_PREFIX]) {
             Some(command) => self.execute(context, command),
             None => Ok(self.state.apply_untyped(context, command)),
         }
@@ -221,13 +221,13 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        let replied = match self.decode_query(query) {
+        let result = match self.decode_query(query) {
             None => return Bytes::new(),
             Some((query, None)) => QueryResult::Plain(self.state.query_in(context, query)),
             Some((query, Some(Mode::Watch))) if self.state.waits(&query) => QueryResult::Waits,
             Some((query, Some(_))) => QueryResult::Reply(self.state.query_in(context, query)),
         };
-        replied.encode()
+        result.encode()
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {

@@ -13,16 +13,16 @@ pub(super) type Fields = SortedMap<Digest, Digest>;
 
 /// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
 pub(super) fn of_fields(value: &impl Serialize) -> Fields {
-    let mut described = Vec::new();
-    if ciborium::into_writer(value, &mut described).is_err() {
+    let mut cbor = Vec::new();
+    if ciborium::into_writer(value, &mut cbor).is_err() {
         return Fields::new();
     }
-    of_described(&described)
+    of_cbor(&cbor)
 }
 
-fn of_described(described: &[u8]) -> Fields {
-    let as_one_field = |_| ciborium::from_reader(described).map(|all| Fields::from([(Digest(0), all)]));
-    ciborium::from_reader(described).or_else(as_one_field).unwrap_or_default()
+fn of_cbor(cbor: &[u8]) -> Fields {
+    let as_one_field = |_| ciborium::from_reader(cbor).map(|all| Fields::from([(Digest(0), all)]));
+    ciborium::from_reader(cbor).or_else(as_one_field).unwrap_or_default()
 }
 
 /// Hashes all fields of a value together.

@@ -18,7 +18,7 @@ use crate::application::state_machine::Rules;
 use crate::base::codec::{self, CodecError};
 
 /// First byte of a typed command. A command without it was written for a byte-level state machine.
-pub(super) const TYPED: u8 = 0xfd;
+pub(super) const TYPED_PREFIX: u8 = 0xfd;
 /// Default limit on the nesting of a command or a query.
 pub(super) const DEPTH_MAX: usize = 1024;
 
@@ -113,7 +113,7 @@ impl<R: Serialize> QueryResult<R> {
 
 /// Encodes a command.
 pub(crate) fn command<T: Messages>(command: &T::Command) -> Result<Bytes, CodecError> {
-    Ok(own_command(&codec::try_encode(&(TYPED, T::version_for(command), command))?))
+    Ok(own_command(&codec::try_encode(&(TYPED_PREFIX, T::version_for(command), command))?))
 }
 
 /// Encodes a query.
@@ -127,9 +127,9 @@ pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result
 
 /// Returns the version that a typed command needs, and its encoded value. `WithMap` may have removed its prefix.
 pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
-    let command = command_of_own(bytes).unwrap_or(bytes).strip_prefix(&[TYPED])?;
-    let (needs, used) = codec::decode_prefix(command).ok()?;
-    Some((needs, &command[used..]))
+    let command = command_of_own(bytes).unwrap_or(bytes).strip_prefix(&[TYPED_PREFIX])?;
+    let (needed_version, used) = codec::decode_prefix(command).ok()?;
+    Some((needed_version, &command[used..]))
 }
 
 /// Decodes a query, with or without its prefix.

@@ -8,18 +8,18 @@ use crate::base::codec;
 
 /// First bytes of a state in CBOR: the tag that marks a CBOR document (RFC 8949 §3.4.6), twice. A state in bincode is
 /// unlikely to begin with three bytes by chance, and does not with six.
-const CBOR: [u8; 6] = [0xd9, 0xd9, 0xf7, 0xd9, 0xd9, 0xf7];
+const CBOR_PREFIX: [u8; 6] = [0xd9, 0xd9, 0xf7, 0xd9, 0xd9, 0xf7];
 
 /// Returns whether a snapshot is in CBOR.
 pub(super) fn is_cbor(snapshot: &[u8]) -> bool {
-    snapshot.starts_with(&CBOR)
+    snapshot.starts_with(&CBOR_PREFIX)
 }
 
 /// Returns whether a snapshot is that of a state in [`SnapshotFormat::Cbor`], and not of some other value.
 pub(super) fn is_cbor_of(state: &impl Serialize, snapshot: &[u8]) -> bool {
     let mut encoded = Vec::new();
     snapshot
-        .strip_prefix(&CBOR)
+        .strip_prefix(&CBOR_PREFIX)
         .is_some_and(|rest| ciborium::into_writer(state, &mut encoded).is_ok() && encoded == rest)
 }
 
@@ -54,7 +54,7 @@ impl SnapshotFormat {
             }),
             SnapshotFormat::Cbor => {
                 super::nulls::check(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
-                let mut bytes = CBOR.to_vec();
+                let mut bytes = CBOR_PREFIX.to_vec();
                 ciborium::into_writer(state, &mut bytes)
                     .unwrap_or_else(|error| panic!("the state cannot be encoded as CBOR: {error}"));
                 bytes
@@ -68,7 +68,7 @@ impl SnapshotFormat {
     ///
     /// Returns [`RestoreError`] if the bytes are not exactly one value of this type.
     pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, RestoreError> {
-        let Some(mut rest) = bytes.strip_prefix(&CBOR).filter(|_| self == SnapshotFormat::Cbor) else {
+        let Some(mut rest) = bytes.strip_prefix(&CBOR_PREFIX).filter(|_| self == SnapshotFormat::Cbor) else {
             return codec::decode_state(bytes).map_err(|error| {
                 RestoreError(format!(
                     "the state has another type, or uses a serde feature that bincode cannot decode, such as \

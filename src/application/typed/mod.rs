@@ -142,7 +142,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///
     /// Returns the [`Denial`] for the client. The default denies every command.
     fn authorize_command(permissions: &Permissions<'_>, _command: &Self::Command) -> Result<(), Denial> {
-        permissions.no_rules()
+        permissions.deny_without_authorizer()
     }
 
     /// Checks that a restricted client may send a query, like [`authorize_command`](Replicated::authorize_command).
@@ -151,7 +151,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///
     /// Returns the [`Denial`] for the client. The default denies every query.
     fn authorize_query(permissions: &Permissions<'_>, _query: &Self::Query) -> Result<(), Denial> {
-        permissions.no_rules()
+        permissions.deny_without_authorizer()
     }
 
     /// Returns the number of levels to which commands and queries may be nested while `version` is active.

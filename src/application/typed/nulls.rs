@@ -3,15 +3,15 @@
 use serde::ser::{self, Serialize, Serializer};
 
 type Error = serde::de::value::Error;
-type Checked = Result<(), Error>;
+type CheckResult = Result<(), Error>;
 
 /// Checks that no `Some` in a value would be loaded as `None`.
-pub(super) fn check(value: &(impl Serialize + ?Sized)) -> Checked {
-    value.serialize(Nulls { is_in_some: false })
+pub(super) fn check(value: &(impl Serialize + ?Sized)) -> CheckResult {
+    value.serialize(NullChecker { is_in_some: false })
 }
 
 /// A serializer without output.
-struct Nulls {
+struct NullChecker {
     /// Whether the value is the whole content of a `Some`.
     is_in_some: bool,
 }
@@ -25,16 +25,16 @@ macro_rules! accept {
     )*};
 }
 
-impl Serializer for Nulls {
+impl Serializer for NullChecker {
     type Ok = ();
     type Error = Error;
-    type SerializeSeq = Nulls;
-    type SerializeTuple = Nulls;
-    type SerializeTupleStruct = Nulls;
-    type SerializeTupleVariant = Nulls;
-    type SerializeMap = Nulls;
-    type SerializeStruct = Nulls;
-    type SerializeStructVariant = Nulls;
+    type SerializeSeq = NullChecker;
+    type SerializeTuple = NullChecker;
+    type SerializeTupleStruct = NullChecker;
+    type SerializeTupleVariant = NullChecker;
+    type SerializeMap = NullChecker;
+    type SerializeStruct = NullChecker;
+    type SerializeStructVariant = NullChecker;
 
     accept! { (), ();
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
@@ -43,14 +43,14 @@ impl Serializer for Nulls {
         serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(&'static str, u32, &'static str)
     }
 
-    accept! { Nulls, Nulls { is_in_some: false };
+    accept! { NullChecker, NullChecker { is_in_some: false };
         serialize_seq(Option<usize>) serialize_tuple(usize) serialize_map(Option<usize>)
         serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
         serialize_tuple_variant(&'static str, u32, &'static str, usize)
         serialize_struct_variant(&'static str, u32, &'static str, usize)
     }
 
-    fn serialize_unit(self) -> Checked {
+    fn serialize_unit(self) -> CheckResult {
         if self.is_in_some {
             return Err(ser::Error::custom(
                 "`Some(None)`, `Some(())` or `Some(Value::Null)` would be loaded as `None`; use an enum instead",
@@ -59,19 +59,19 @@ impl Serializer for Nulls {
         Ok(())
     }
 
-    fn serialize_none(self) -> Checked {
+    fn serialize_none(self) -> CheckResult {
         self.serialize_unit()
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Checked {
+    fn serialize_unit_struct(self, _: &'static str) -> CheckResult {
         self.serialize_unit()
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Checked {
-        value.serialize(Nulls { is_in_some: true })
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> CheckResult {
+        value.serialize(NullChecker { is_in_some: true })
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Checked {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> CheckResult {
         value.serialize(self)
     }
 
@@ -81,7 +81,7 @@ impl Serializer for Nulls {
         _: u32,
         _: &'static str,
         value: &T,
-    ) -> Checked {
+    ) -> CheckResult {
         check(value)
     }
 
@@ -93,15 +93,15 @@ impl Serializer for Nulls {
 /// Implements the traits of containers, whose methods check each part.
 macro_rules! containers {
     ($($container:ident { $($name:ident($($key:ty)?))* })*) => {$(
-        impl ser::$container for Nulls {
+        impl ser::$container for NullChecker {
             type Ok = ();
             type Error = Error;
 
-            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Checked {
+            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> CheckResult {
                 check(value)
             })*
 
-            fn end(self) -> Checked {
+            fn end(self) -> CheckResult {
                 Ok(())
             }
         }

@@ -26,48 +26,48 @@ pub(super) fn check<T: Replicated>(
     if codec::is_encoding_of(&decoded, snapshot) {
         return Ok(Verified::default());
     }
-    let again = decoded.save(version);
-    let encoding = if is_cbor_of(&decoded, &again) {
+    let reencoded = decoded.save(version);
+    let encoding = if is_cbor_of(&decoded, &reencoded) {
         Encoding::Cbor
-    } else if codec::is_encoding_of(&decoded, &again) {
+    } else if codec::is_encoding_of(&decoded, &reencoded) {
         Encoding::Standard
     } else {
         Encoding::Custom
     };
     let content = (encoding == Encoding::Custom).then(|| digest::of_value(&decoded));
     let verified = Verified { encoding, content, ..Verified::default() };
-    if again == snapshot {
+    if reencoded == snapshot {
         return Ok(verified);
     }
     let original =
         original.filter(|original| content.is_some_and(|content| content == digest::of_value(original)));
     let has_same_fields = original.is_some();
     if let Some(original) = original
-        && bytes_may_differ(version, original, &decoded, snapshot, &again)?
+        && bytes_may_differ(version, original, &decoded, snapshot, &reencoded)?
     {
         return Ok(verified);
     }
     drop(decoded);
-    if hash_of_histogram(&again) == hash_of_histogram(snapshot)
-        && load_alike::<T>(version, [snapshot, &again])?
+    if hash_of_histogram(&reencoded) == hash_of_histogram(snapshot)
+        && load_to_same_fields::<T>(version, [snapshot, &reencoded])?
     {
         return Ok(verified);
     }
     if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
         return Ok(verified);
     }
-    let offset = again.iter().zip(snapshot).take_while(|(again, first)| again == first).count();
+    let offset = reencoded.iter().zip(snapshot).take_while(|(reencoded, first)| reencoded == first).count();
     Err(RestoreError(format!(
         "it decodes to a different value, whose encoding differs from byte {offset} on, and has {} bytes instead of {}; \
          look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \
          `untagged` enum whose earlier variant matches a later one, a field that `load` skips or misreads, or one that \
          `save` omits and that lacks `#[serde(skip)]`",
-        again.len(),
+        reencoded.len(),
         snapshot.len()
     )))
 }
 
-/// Returns whether two states with equal fields may have encodings, `snapshot` and `again`, that consist of other bytes.
+/// Returns whether two states with equal fields may have encodings, `snapshot` and `reencoded`, that consist of other bytes.
 ///
 /// A timestamp explains that, and so does a checksum over another order. Otherwise `load` has lost a field that serde skips.
 fn bytes_may_differ<T: Replicated>(
@@ -75,7 +75,7 @@ fn bytes_may_differ<T: Replicated>(
     original: T,
     decoded: &T,
     snapshot: &[u8],
-    again: &[u8],
+    reencoded: &[u8],
 ) -> Result<bool, RestoreError> {
     if original.save(version) != snapshot {
         return Ok(true);
@@ -84,10 +84,10 @@ fn bytes_may_differ<T: Replicated>(
         codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(decoded, &bytes));
     drop(original);
     let control = T::load(version, snapshot)?.save(version);
-    Ok(if control == again {
+    Ok(if control == reencoded {
         !has_same_order
     } else {
-        hash_of_histogram(&control) != hash_of_histogram(again)
+        hash_of_histogram(&control) != hash_of_histogram(reencoded)
     })
 }
 
@@ -101,7 +101,7 @@ fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
 ///
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
 /// from a clock.
-fn load_alike<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
+fn load_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
     let load = |snapshot| T::load(version, snapshot).map(|state| digest::of_fields(&state));
     let loaded = [load(snapshots[0])?, load(snapshots[1])?];
     let fields = loaded.iter().flat_map(Fields::keys);

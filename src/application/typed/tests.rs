@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{CommandResult, TYPED, decode_done};
+use super::encoding::{CommandResult, TYPED_PREFIX, decode_done};
 use super::*;
 use crate::application::kv::own_command;
 use crate::application::state_machine::Verified;
@@ -78,7 +78,7 @@ fn a_command_waits_for_the_version_that_it_needs() {
 #[test]
 fn undecodable_and_untyped_commands_change_nothing() {
     let mut counter = Typed::new(Counter(7));
-    let unknown = own_command(&[TYPED, 1, 9]);
+    let unknown = own_command(&[TYPED_PREFIX, 1, 9]);
     assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(CommandResult::Malformed));
     assert_eq!(counter.apply_in(&context(1), b"\x00"), Bytes::new());
     assert_eq!(counter.state(), &Counter(7));
@@ -147,7 +147,7 @@ fn nested(levels: usize) -> Vec<u8> {
 }
 
 fn apply_nested(feature_level: u16, levels: usize) -> CommandResult<usize> {
-    let command = own_command(&[&[TYPED, 1], &nested(levels)[..]].concat());
+    let command = own_command(&[&[TYPED_PREFIX, 1], &nested(levels)[..]].concat());
     let context = Context::new(LogIndex::new(1), feature_level);
     decode_done(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
 }

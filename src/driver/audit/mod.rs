@@ -52,20 +52,20 @@ const COMMAND_BYTES_MAX: usize = 256;
 
 /// The kinds of events, each with its own rate limit.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Kind {
+enum EventKind {
     Privileged,
     Refusal,
     /// A node repeats its messages many times per second.
     Message,
 }
 
-impl Kind {
+impl EventKind {
     /// Returns the number of events that one caller may cause in a period.
     fn limit(self) -> u32 {
         match self {
-            Kind::Privileged => 1000,
-            Kind::Refusal => 100,
-            Kind::Message => 1,
+            EventKind::Privileged => 1000,
+            EventKind::Refusal => 100,
+            EventKind::Message => 1,
         }
     }
 }
@@ -73,7 +73,7 @@ impl Kind {
 /// The events of one caller in the current period.
 #[derive(Debug)]
 struct Window {
-    ends: Instant,
+    ends_at: Instant,
     written: u32,
     /// Events that were left out since the last one that was written.
     suppressed: u64,
@@ -81,21 +81,21 @@ struct Window {
 
 /// The rate limits of one node.
 #[derive(Debug, Default)]
-pub(crate) struct AuditLog(Mutex<SortedMap<(Option<Principal>, Kind), Window>>);
+pub(crate) struct AuditLog(Mutex<SortedMap<(Option<Principal>, EventKind), Window>>);
 
 impl AuditLog {
     /// Returns the number of events that were suppressed before this one, or `None` if this one is.
-    fn admit(&self, caller: Option<Principal>, kind: Kind) -> Option<u64> {
+    fn admit(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
         let now = Instant::now();
         let mut windows = lock(&self.0);
         if windows.len() >= WINDOWS_MAX && !windows.contains_key(&(caller, kind)) {
-            windows.retain(|_, window| now < window.ends);
+            windows.retain(|_, window| now < window.ends_at);
         }
-        let has_room = windows.len() < WINDOWS_MAX || windows.contains_key(&(caller, kind));
-        let window = windows.entry((caller.filter(|_| has_room), kind));
-        let window = window.or_insert(Window { ends: now, written: 0, suppressed: 0 });
-        if window.ends <= now {
-            window.ends = now + PERIOD;
+        let has_capacity = windows.len() < WINDOWS_MAX || windows.contains_key(&(caller, kind));
+        let window = windows.entry((caller.filter(|_| has_capacity), kind));
+        let window = window.or_insert(Window { ends_at: now, written: 0, suppressed: 0 });
+        if window.ends_at <= now {
+            window.ends_at = now + PERIOD;
             window.written = 0;
         }
         if window.written >= kind.limit() {
@@ -110,7 +110,7 @@ impl AuditLog {
     #[cfg(feature = "quic-base")]
     pub(crate) fn stranger(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
         if let Some(suppressed) =
-            self.admit(None, if result.is_ok() { Kind::Privileged } else { Kind::Refusal })
+            self.admit(None, if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal })
         {
             write(None, Some(address), request, result, suppressed);
         }
@@ -119,7 +119,7 @@ impl AuditLog {
     /// Logs that the node has dropped a message.
     pub(super) fn message_denied(&self, from: NodeId) {
         let sender = Sender::from(Caller::Node(from));
-        if let Some(suppressed) = self.admit(Some(sender.principal), Kind::Message) {
+        if let Some(suppressed) = self.admit(Some(sender.principal), EventKind::Message) {
             let result = "it is removed, revoked, or not known to be a member";
             write(Some(&sender), None, "send a message", Err(result), suppressed);
         }
@@ -138,8 +138,8 @@ pub(crate) fn write(
     let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
     let address = address.map(tracing::field::display);
     let suppressed = Some(suppressed).filter(|count| *count > 0);
-    let request = text(TEXT_BYTES_MAX, request);
-    match result.map(|it| text(TEXT_BYTES_MAX, it)).map_err(|it| text(TEXT_BYTES_MAX, it)) {
+    let request = escaped(TEXT_BYTES_MAX, request);
+    match result.map(|it| escaped(TEXT_BYTES_MAX, it)).map_err(|it| escaped(TEXT_BYTES_MAX, it)) {
         Ok(result) => {
             tracing::info!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "allowed");
         }
@@ -150,14 +150,14 @@ pub(crate) fn write(
 }
 
 /// Formats a value up to a length, and escapes control characters, so that every subscriber writes one line.
-fn text(bytes_max: usize, value: impl fmt::Display) -> String {
+fn escaped(bytes_max: usize, value: impl fmt::Display) -> String {
     struct Limited(String, usize);
     impl fmt::Write for Limited {
         fn write_str(&mut self, text: &str) -> fmt::Result {
-            text.chars().try_for_each(|letter| match letter {
+            text.chars().try_for_each(|character| match character {
                 _ if self.0.len() >= self.1 => Err(fmt::Error),
-                letter if letter.is_control() => write!(self.0, "{}", letter.escape_debug()),
-                letter => self.0.write_char(letter),
+                character if character.is_control() => write!(self.0, "{}", character.escape_debug()),
+                character => self.0.write_char(character),
             })
         }
     }
@@ -180,15 +180,15 @@ pub(crate) struct Source {
 impl Source {
     /// Notes what a request is, before the node takes it.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
-        let (request, kind) = describe(request);
-        Audited { source: Arc::clone(self), request, kind, topics: None }
+        let (request, logging) = describe(request);
+        Audited { source: Arc::clone(self), request, logging, topics: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
-        Audited { source: self, request: "connect".into(), kind: Logged::Nothing, topics: None }
-            .write(Kind::Refusal, Err(reason));
+        Audited { source: self, request: "connect".into(), logging: ResultLogging::Nothing, topics: None }
+            .write(EventKind::Refusal, Err(reason));
     }
 }
 
@@ -196,13 +196,13 @@ impl Source {
 pub(crate) struct Audited {
     source: Arc<Source>,
     request: Cow<'static, str>,
-    kind: Logged,
+    logging: ResultLogging,
     topics: Option<TopicNames>,
 }
 
 /// Which results of a request are logged beside refusals, and how its answer is read.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Logged {
+enum ResultLogging {
     Nothing,
     Plain,
     Enrollment,
@@ -211,24 +211,26 @@ enum Logged {
 
 impl Audited {
     /// Returns a question that the node must get before the request, and the receiver of its answer.
-    pub(super) fn ask_for_topics(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
-        if self.kind == Logged::Nothing {
+    pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
+        if self.logging == ResultLogging::Nothing {
             return None;
         }
-        Some((TopicNames::question(request)?, self.topics.insert(TopicNames::default()).clone()))
+        Some((TopicNames::lookup_request(request)?, self.topics.insert(TopicNames::default()).clone()))
     }
 
     pub(crate) fn end(mut self, reply: &Reply) {
-        let kind = core::mem::replace(&mut self.kind, Logged::Nothing);
+        let logging = core::mem::replace(&mut self.logging, ResultLogging::Nothing);
         if let Some(reason) = refusal_in(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
-            self.write(Kind::Refusal, Err(&reason));
-        } else if let Some(result) = (kind != Logged::Nothing).then(|| result_in(kind, reply)).flatten() {
-            self.write(Kind::Privileged, Ok(&result));
+            self.write(EventKind::Refusal, Err(&reason));
+        } else if let Some(result) =
+            (logging != ResultLogging::Nothing).then(|| result_in(logging, reply)).flatten()
+        {
+            self.write(EventKind::Privileged, Ok(&result));
         }
     }
 
-    fn write(&self, kind: Kind, result: Result<&str, &str>) {
+    fn write(&self, kind: EventKind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
         if let Some(suppressed) = audit.admit(Some(sender.principal), kind) {
             let mut request = self.request.to_string();
@@ -242,8 +244,8 @@ impl Audited {
 
 impl Drop for Audited {
     fn drop(&mut self) {
-        if self.kind != Logged::Nothing {
-            self.write(Kind::Privileged, Ok("unknown"));
+        if self.logging != ResultLogging::Nothing {
+            self.write(EventKind::Privileged, Ok("unknown"));
         }
     }
 }
@@ -258,7 +260,7 @@ fn refusal_in(reply: &Reply) -> Option<String> {
 
 /// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other reply carries what was asked for")]
-fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
+fn result_in(logging: ResultLogging, reply: &Reply) -> Option<String> {
     let failed = |reason: &dyn fmt::Display| format!("failed: {reason}");
     Some(match reply {
         Reply::Rejected(
@@ -270,8 +272,10 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
         Reply::Unknown => "unknown".to_owned(),
         Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => failed(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
-        Reply::Answer { .. } if kind == Logged::PolicyChange => failed(&reply.node_answer::<PolicyError>()?),
-        Reply::Answer { .. } if kind == Logged::Enrollment => match reply.node_answer()? {
+        Reply::Answer { .. } if logging == ResultLogging::PolicyChange => {
+            failed(&reply.node_answer::<PolicyError>()?)
+        }
+        Reply::Answer { .. } if logging == ResultLogging::Enrollment => match reply.node_answer()? {
             EnrollmentResponse::NeedsProof => return None,
             EnrollmentResponse::Pending => "pending".to_owned(),
             EnrollmentResponse::Refused(refusal) => failed(&refusal),
@@ -284,9 +288,9 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
 
 /// Describes a request without its data.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
-fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
-    let ordinary = |text: &'static str| (Cow::Borrowed(text), Logged::Nothing);
-    let privileged = |text: String| (Cow::Owned(text), Logged::Plain);
+fn describe(request: &Request) -> (Cow<'static, str>, ResultLogging) {
+    let ordinary = |text: &'static str| (Cow::Borrowed(text), ResultLogging::Nothing);
+    let privileged = |text: String| (Cow::Owned(text), ResultLogging::Plain);
     match request {
         Request::Propose(Proposal::Command(_) | Proposal::Once { .. }) => ordinary("command"),
         Request::Propose(Proposal::Open { .. }) => ordinary("open a session"),
@@ -296,7 +300,7 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
             Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
                 ordinary("raise the feature level")
             }
-            other => privileged(text(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
+            other => privileged(escaped(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
         },
         // An exchange of producers is large, and the node refuses one with a deletion.
         Request::QueryStale { .. } if request.direction() == Some(Direction::Write) => ordinary("records"),
@@ -322,7 +326,7 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
         Request::Entries { from, .. } => privileged(format!("read the log from index {from}")),
         Request::AddMember { node, address, .. } => privileged(format!("add node {node} at {address}")),
         Request::ChangeMembers(steps) => {
-            privileged(text(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
+            privileged(escaped(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
         }
         Request::HandOver { to: Some(node) } => privileged(format!("transfer the leadership to node {node}")),
         Request::HandOver { to: None } => privileged("transfer the leadership".to_owned()),
@@ -330,39 +334,46 @@ fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
     }
 }
 
-fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, Logged) {
+fn describe_node_request(request: NodeRequest) -> (Cow<'static, str>, ResultLogging) {
     match request {
         NodeRequest::Health | NodeRequest::Lineage | NodeRequest::AwaitApplied(_) => {
-            ("status".into(), Logged::Nothing)
+            ("status".into(), ResultLogging::Nothing)
         }
-        NodeRequest::VirtualNodes => ("read the size of the ring".into(), Logged::Nothing),
-        NodeRequest::Moves => ("list the moves".into(), Logged::Nothing),
-        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => {
-            (format!("set the replication factor of topic {topic} to {replicas}").into(), Logged::Plain)
-        }
-        NodeRequest::Snapshot => ("take a snapshot".into(), Logged::Plain),
+        NodeRequest::VirtualNodes => ("read the size of the ring".into(), ResultLogging::Nothing),
+        NodeRequest::Moves => ("list the moves".into(), ResultLogging::Nothing),
+        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => (
+            format!("set the replication factor of topic {topic} to {replicas}").into(),
+            ResultLogging::Plain,
+        ),
+        NodeRequest::Snapshot => ("take a snapshot".into(), ResultLogging::Plain),
         NodeRequest::ScrubRate(rate) => {
-            (format!("limit the scrub to {rate} bytes per second").into(), Logged::Plain)
+            (format!("limit the scrub to {rate} bytes per second").into(), ResultLogging::Plain)
         }
-        NodeRequest::Priority(priority) => (format!("set the priority to {priority}").into(), Logged::Plain),
-        NodeRequest::Export(_, ExportRequest::Begin { .. }) => ("export the state".into(), Logged::Plain),
-        NodeRequest::Export(..) => ("continue an export".into(), Logged::Nothing),
-        NodeRequest::Policy => ("read the access policy".into(), Logged::Plain),
-        NodeRequest::ChangePolicy(change) => (text(TEXT_BYTES_MAX, change).into(), Logged::PolicyChange),
+        NodeRequest::Priority(priority) => {
+            (format!("set the priority to {priority}").into(), ResultLogging::Plain)
+        }
+        NodeRequest::Export(_, ExportRequest::Begin { .. }) => {
+            ("export the state".into(), ResultLogging::Plain)
+        }
+        NodeRequest::Export(..) => ("continue an export".into(), ResultLogging::Nothing),
+        NodeRequest::Policy => ("read the access policy".into(), ResultLogging::Plain),
+        NodeRequest::ChangePolicy(change) => {
+            (escaped(TEXT_BYTES_MAX, change).into(), ResultLogging::PolicyChange)
+        }
         NodeRequest::EndSessions(Termination { sessions, release }) => {
             let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
             let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
-            (format!("end{when} the sessions {sessions}").into(), Logged::PolicyChange)
+            (format!("end{when} the sessions {sessions}").into(), ResultLogging::PolicyChange)
         }
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
-            ("list sessions".into(), Logged::Plain)
+            ("list sessions".into(), ResultLogging::Plain)
         }
-        NodeRequest::Access(_) => ("ask about access".into(), Logged::Nothing),
+        NodeRequest::Access(_) => ("ask about access".into(), ResultLogging::Nothing),
         // A signer polls for these, and a join is logged with the address of the joining node.
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
-            ("read the joins".into(), Logged::Nothing)
+            ("read the joins".into(), ResultLogging::Nothing)
         }
-        NodeRequest::Enroll(request) => (describe_enrollment(request).into(), Logged::Enrollment),
+        NodeRequest::Enroll(request) => (describe_enrollment(request).into(), ResultLogging::Enrollment),
     }
 }
 
@@ -376,8 +387,8 @@ fn describe_enrollment(request: EnrollmentRequest) -> String {
         EnrollmentRequest::Change(Change::Certify(node, _)) => {
             format!("store the certificate of node {node}")
         }
-        EnrollmentRequest::Admit(newcomer) | EnrollmentRequest::AdmitProved(newcomer, _) => {
-            format!("admit {} with token {}", newcomer.address, token_id(&newcomer.token))
+        EnrollmentRequest::Admit(joiner) | EnrollmentRequest::AdmitProved(joiner, _) => {
+            format!("admit {} with token {}", joiner.address, token_id(&joiner.token))
         }
         EnrollmentRequest::Tokens => "list the tokens".to_owned(),
         _ => "internal request".to_owned(),

@@ -17,7 +17,7 @@ pub(in crate::driver) struct TopicNames(Arc<OnceLock<Vec<(TopicId, String)>>>);
 
 impl TopicNames {
     /// Returns the question for the names, if a request changes existing topics.
-    pub(super) fn question(request: &Request) -> Option<Request> {
+    pub(super) fn lookup_request(request: &Request) -> Option<Request> {
         let topics: BTreeSet<TopicId> = if let Request::Propose(Proposal::Metadata(command)) = request {
             [topic_of(command)?].into()
         } else if let Some(exchange) = request.exchange() {
@@ -30,7 +30,7 @@ impl TopicNames {
         Some(NodeRequest::Access(AccessQuery::TopicNames(topics.into_iter().collect())).into())
     }
 
-    pub(in crate::driver) fn answered(&self, reply: &Reply) {
+    pub(in crate::driver) fn on_reply(&self, reply: &Reply) {
         if let Some(AccessAnswer::TopicNames(names)) = reply.node_answer() {
             self.0.get_or_init(|| names);
         }

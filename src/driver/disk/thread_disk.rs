@@ -32,7 +32,7 @@ pub struct ThreadDisk {
     has_saver: bool,
     results: mpsc::UnboundedReceiver<Completion>,
     /// Result of the check for room that is in progress.
-    room: Option<oneshot::Receiver<bool>>,
+    space_check: Option<oneshot::Receiver<bool>>,
 }
 
 struct Call(Run);
@@ -80,10 +80,11 @@ impl ThreadDisk {
         let has_saver = guard.detach_saver(&mut *storage);
         let shared =
             Arc::new(Shared { guard, is_failure_reported: AtomicBool::new(false), outbox: outbox.clone() });
-        let own = Arc::clone(&shared);
-        let tidy = move |storage: &mut dyn Storage| own.perform(|| storage.tidy()) == Ok(true);
-        let threads = Threads::start(storage, outbox, Box::new(tidy))?;
-        Ok(ThreadDisk { threads, shared, has_saver, results, room: None })
+        let shared_state = Arc::clone(&shared);
+        let maintenance =
+            move |storage: &mut dyn Storage| shared_state.perform(|| storage.tidy()) == Ok(true);
+        let threads = Threads::start(storage, outbox, Box::new(maintenance))?;
+        Ok(ThreadDisk { threads, shared, has_saver, results, space_check: None })
     }
 
     fn on_store(
@@ -92,11 +93,11 @@ impl ThreadDisk {
         run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        self.threads.on_store(kind, Call(Box::new(move |storage| run(&shared, storage))));
+        self.threads.submit(kind, Call(Box::new(move |storage| run(&shared, storage))));
     }
 
     /// Queues an operation whose result has a channel of its own. That closes if the store has failed.
-    fn ask<T: Send + 'static>(
+    fn submit_with_result<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -153,7 +154,7 @@ impl Disk for ThreadDisk {
     fn save(&mut self, snapshot: Snapshot) {
         if self.has_saver {
             return self.in_pool(move |shared| {
-                Completion::Saved(shared.perform(|| Ok(shared.guard.save_beside(&snapshot))).flatten())
+                Completion::Saved(shared.perform(|| Ok(shared.guard.save_detached(&snapshot))).flatten())
             });
         }
         self.on_store(OperationKind::Other, move |shared, storage| {
@@ -177,26 +178,27 @@ impl Disk for ThreadDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         let (sender, result) = oneshot::channel();
         let failed = job.failed();
-        self.threads
-            .run(job.uses_state_machine(), move |continues| drop(sender.send(job.run_or_fail(continues))));
+        self.threads.run(job.uses_state_machine(), move |should_continue| {
+            drop(sender.send(job.run_or_fail(should_continue)))
+        });
         Box::pin(async move { result.await.unwrap_or(failed) })
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        let result = self.ask(move |storage| storage.upkeep(&task));
+        let result = self.submit_with_result(move |storage| storage.upkeep(&task));
         Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
     }
 
     fn regains_room(&mut self) -> bool {
-        let last = self.room.as_mut().map(oneshot::Receiver::try_recv);
+        let last = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
         if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
-            self.room = Some(self.ask(|storage| Ok(storage.regains_room())));
+            self.space_check = Some(self.submit_with_result(|storage| Ok(storage.regains_room())));
         }
         last == Some(Ok(true))
     }
 
     fn verify_at_next_start(&mut self) {
-        drop(self.ask(|storage| {
+        drop(self.submit_with_result(|storage| {
             storage.verify_at_next_start();
             Ok(())
         }));

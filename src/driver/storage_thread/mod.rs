@@ -53,37 +53,45 @@ struct Queue<T> {
     writes: VecDeque<(OperationKind, T)>,
     /// Reads, each with the number of writes that were queued before it.
     reads: VecDeque<(u64, T)>,
-    begun: u64,
-    done: u64,
+    writes_queued: u64,
+    writes_taken: u64,
     /// Whether the last operation was a write.
-    has_written: bool,
+    was_last_write: bool,
 }
 
 impl<T> Queue<T> {
     fn new() -> Queue<T> {
-        Queue { writes: VecDeque::new(), reads: VecDeque::new(), begun: 0, done: 0, has_written: false }
+        Queue {
+            writes: VecDeque::new(),
+            reads: VecDeque::new(),
+            writes_queued: 0,
+            writes_taken: 0,
+            was_last_write: false,
+        }
     }
 
     fn push(&mut self, kind: OperationKind, operation: T) {
         if kind == OperationKind::Read {
-            self.reads.push_back((self.begun, operation));
+            self.reads.push_back((self.writes_queued, operation));
         } else {
-            self.begun += 1;
+            self.writes_queued += 1;
             self.writes.push_back((kind, operation));
         }
     }
 
     /// Takes the next operation, alternating between writes and reads.
     fn take(&mut self) -> Option<(OperationKind, T)> {
-        let is_turn =
-            self.has_written || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
-        self.has_written = false;
-        if let Some((_, read)) = self.reads.pop_front_if(|(before, _)| is_turn && *before <= self.done) {
+        let is_turn_of_reads =
+            self.was_last_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
+        self.was_last_write = false;
+        if let Some((_, read)) =
+            self.reads.pop_front_if(|(before, _)| is_turn_of_reads && *before <= self.writes_taken)
+        {
             return Some((OperationKind::Read, read));
         }
         let write = self.writes.pop_front()?;
-        self.done += 1;
-        self.has_written = true;
+        self.writes_taken += 1;
+        self.was_last_write = true;
         Some(write)
     }
 
@@ -116,24 +124,24 @@ impl<T: Operation> StorageThread<T> {
         maintenance: Maintenance,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
         let shared = Arc::new(Shared::new(storage, outbox, maintenance));
-        let (alive, gone) = oneshot::channel::<()>();
-        let own = Arc::clone(&shared);
+        let (alive, stopped) = oneshot::channel::<()>();
+        let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
-            own.serve();
+            thread_shared.serve();
             drop(alive);
         })?;
-        Ok((StorageThread(shared), gone))
+        Ok((StorageThread(shared), stopped))
     }
 
     /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
     pub(super) fn send(&self, kind: OperationKind, operation: T) {
         let mut state = self.0.state();
-        let is_for_here = kind == OperationKind::LoneWrite
+        let may_write_inline = kind == OperationKind::LoneWrite
             && state.store.as_ref().is_some_and(|store| store.slow_writes < SLOW_WRITES);
         state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.0);
-        if !(is_for_here && runtime::defer(Box::new(move || shared.write_here()))) {
+        if !(may_write_inline && runtime::defer(Box::new(move || shared.write_inline()))) {
             self.0.has_changed.notify_one();
         }
     }
@@ -152,8 +160,8 @@ impl<T: Operation> Shared<T> {
         outbox: mpsc::UnboundedSender<T::Output>,
         maintenance: Maintenance,
     ) -> Shared<T> {
-        let tidies_at = Some(Instant::now() + IDLE_TIME);
-        let store = Some(Store { storage, maintenance, tidies_at, slow_writes: 0 });
+        let next_maintenance_at = Some(Instant::now() + IDLE_TIME);
+        let store = Some(Store { storage, maintenance, next_maintenance_at, slow_writes: 0 });
         let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
         Shared { state, has_changed: Condvar::new(), outbox }
     }
@@ -169,28 +177,29 @@ impl<T: Operation> Shared<T> {
                 drop(state);
                 return drop(store);
             }
-            let pause = match &state.store {
+            let timeout = match &state.store {
                 None => IDLE_TIME,
                 Some(_) if state.queue.len() > 0 => Duration::ZERO,
-                Some(store) => {
-                    store.tidies_at.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
-                }
+                Some(store) => store
+                    .next_maintenance_at
+                    .map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now())),
             };
-            state = if pause.is_zero() {
+            state = if timeout.is_zero() {
                 self.report(self.step(state));
                 self.state()
             } else {
-                unpoisoned(self.has_changed.wait_timeout(state, pause)).0
+                unpoisoned(self.has_changed.wait_timeout(state, timeout)).0
             };
         }
     }
 
     /// Performs a write in place of the storage thread, unless that has begun it or has other operations.
-    fn write_here(self: Arc<Shared<T>>) -> runtime::Report {
+    fn write_inline(self: Arc<Shared<T>>) -> runtime::Report {
         let state = self.state();
         let is_alone = state.queue.len() == 1
             && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::LoneWrite);
-        let was_tidy = state.store.as_ref().is_some_and(|store| store.tidies_at.is_none());
+        let had_no_maintenance =
+            state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_none());
         let result = if is_alone {
             self.step(state)
         } else {
@@ -199,7 +208,8 @@ impl<T: Operation> Shared<T> {
         };
         let state = self.state();
         // After a pause, the storage thread sleeps without a timeout, and has to schedule its maintenance.
-        let has_maintenance = was_tidy && state.store.as_ref().is_some_and(|store| store.tidies_at.is_some());
+        let has_maintenance = had_no_maintenance
+            && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
         let has_work = state.queue.len() > 0 || state.is_closed || has_maintenance;
         drop(state);
         if has_work {
@@ -233,7 +243,7 @@ struct Store {
     storage: Box<dyn Storage>,
     maintenance: Maintenance,
     /// Time of its next step, unless an operation comes first.
-    tidies_at: Option<Instant>,
+    next_maintenance_at: Option<Instant>,
     /// Number of consecutive writes that took longer than [`FAST_WRITE`].
     slow_writes: u32,
 }
@@ -243,7 +253,7 @@ impl Store {
     fn perform<T: Operation>(&mut self, operation: Option<(OperationKind, T)>) -> Option<T::Output> {
         let Some((kind, operation)) = operation else {
             let has_more = (self.maintenance)(&mut *self.storage);
-            self.tidies_at = has_more.then(|| Instant::now() + IDLE_TIME);
+            self.next_maintenance_at = has_more.then(|| Instant::now() + IDLE_TIME);
             return None;
         };
         let began = Instant::now();
@@ -253,8 +263,8 @@ impl Store {
             self.slow_writes =
                 if ended - began > FAST_WRITE { self.slow_writes.saturating_add(1) } else { 0 };
         }
-        if self.tidies_at.is_some() || kind != OperationKind::Read {
-            self.tidies_at = Some(ended + IDLE_TIME);
+        if self.next_maintenance_at.is_some() || kind != OperationKind::Read {
+            self.next_maintenance_at = Some(ended + IDLE_TIME);
         }
         result
     }

@@ -172,7 +172,7 @@ fn runtime_performs_a_write_only_if_no_other_operation_waits() {
         for _ in 0..queued {
             shared.state().queue.push(OperationKind::LoneWrite, ());
         }
-        Arc::clone(&shared).write_here()();
+        Arc::clone(&shared).write_inline()();
         assert_eq!(shared.state().queue.len(), left);
     }
 }

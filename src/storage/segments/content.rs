@@ -236,7 +236,7 @@ impl LoadedSegment {
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
-    pub(super) fn decode_confirmable(&mut self, offset: u64) -> Option<DecodedRecord> {
+    pub(super) fn decode_despite_damaged_payload(&mut self, offset: u64) -> Option<DecodedRecord> {
         match self.record(offset) {
             Some(header) => self.decode(offset, header).ok(),
             None => self.with_damaged_payload(offset),
@@ -298,7 +298,9 @@ impl LoadedSegment {
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut first_hole = None;
         while offset < end {
-            if let Some(decoded) = self.decode_confirmable(offset).filter(|decoded| decoded.is_confirmed) {
+            if let Some(decoded) =
+                self.decode_despite_damaged_payload(offset).filter(|decoded| decoded.is_confirmed)
+            {
                 offset += record_bytes(decoded.header.length);
                 visit(decoded, &self.bytes);
             } else {

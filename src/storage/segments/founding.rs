@@ -22,7 +22,7 @@ pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
 fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
     let owner = Segment::decode(&read_file(folder, &segment_name(1), Bytes::read).ok()?).ok()?.owner;
     let mut content = LoadedSegment::load(folder, 1, owner).ok()?;
-    let Some(first) = content.decode_confirmable(SEGMENT_HEADER_BYTES) else {
+    let Some(first) = content.decode_despite_damaged_payload(SEGMENT_HEADER_BYTES) else {
         return Some(!has_later_record(&content, SEGMENT_HEADER_BYTES, 0));
     };
     // The first write of a node has its boot number.

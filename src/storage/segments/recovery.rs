@@ -328,7 +328,7 @@ fn read_entries(content: &mut LoadedSegment, end: u64, entries: &mut Vec<Entry>)
     let mut offset = SEGMENT_HEADER_BYTES;
     let mut passed = None;
     while offset < end {
-        let decoded = content.decode_confirmable(offset).ok_or(offset)?;
+        let decoded = content.decode_despite_damaged_payload(offset).ok_or(offset)?;
         match decoded.record {
             Record::Batch(change) if decoded.is_confirmed => change_entries(entries, change),
             Record::Batch(change) if change.changes_entries() => return Err(offset),

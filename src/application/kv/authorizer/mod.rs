@@ -68,10 +68,11 @@ fn range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<
         return Ok(());
     }
     if *keys == Range::all() {
-        return Err(permissions.lacks(access, "all keys, so name a prefix"));
+        return Err(permissions.missing_permission(access, "all keys, so name a prefix"));
     }
     key(permissions, access, keys.start())?;
-    Err(permissions.lacks(access, format_args!("the whole range from key {}", quoted(keys.start()))))
+    Err(permissions
+        .missing_permission(access, format_args!("the whole range from key {}", quoted(keys.start()))))
 }
 
 fn system_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
@@ -99,10 +100,11 @@ fn system_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> 
     }
     Err(match system::group_of(keys.start()) {
         Some(group) if !group.is_empty() => {
-            permissions.lacks(access, format_args!("group {}", quoted(group.as_bytes())))
+            permissions.missing_permission(access, format_args!("group {}", quoted(group.as_bytes())))
         }
-        Some(_) => permissions.lacks(access, "all groups"),
-        None => permissions.lacks(access, format_args!("the system keys from {}", quoted(keys.start()))),
+        Some(_) => permissions.missing_permission(access, "all groups"),
+        None => permissions
+            .missing_permission(access, format_args!("the system keys from {}", quoted(keys.start()))),
     })
 }
 

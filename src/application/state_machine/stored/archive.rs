@@ -1,7 +1,7 @@
 //! A database as a sequence of parts, for a backup.
 //!
-//! The parts are the stamp, the records after the node's snapshot, and the rows. The database counts as incomplete until
-//! the last part is restored. A database that is copied as a file has only the pieces of that file.
+//! The parts are the header, the records after the node's snapshot, and the rows. The database counts as incomplete until
+//! the last part is restored. A database that is copied as a file has only the chunks of that file.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::database::{CopyMethod, DatabaseResult};
-use super::engine::{Engine, attempt};
+use super::engine::{Engine, catch_failure};
 use super::error::DatabaseError;
 use super::handle::DatabaseHandle;
 use super::import::ImportPhase;
-use super::journal::{self, Phase, Record, Revision, Stamp, length_of, seal, unseal};
-use super::messages::{FilePiece, Rows};
+use super::journal::{self, Header, Phase, Record, Revision, length_of, seal, unseal};
+use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
 use super::source::{hash_rows, read_file, read_rows};
 use crate::application::state_machine::{CallError, Context};
@@ -31,7 +31,7 @@ enum Part {
         rows: Rows,
         is_last: bool,
     },
-    File(FilePiece),
+    File(FileChunk),
     /// Comes first if the log of the backup does not lead to the rows, which have this version and cluster time.
     Anchor {
         snapshot: Revision,
@@ -47,11 +47,11 @@ pub(crate) struct Archive {
     anchor: Option<Revision>,
     /// Number of calls before the next record.
     calls: u64,
-    next: Next,
+    next: NextPart,
 }
 
 #[derive(Clone)]
-enum Next {
+enum NextPart {
     Head,
     /// The remaining records, and then the rows after this key.
     Rows(Option<Bytes>),
@@ -63,7 +63,7 @@ enum Next {
 impl Archive {
     /// Reads the next part, with about `bytes` bytes of rows. Returns `None` at the end.
     pub(crate) fn next_part(&mut self, bytes: usize) -> Result<Option<Bytes>, CallError> {
-        Ok(attempt(|| self.read_part(bytes))?.map(|part| seal(&part).into()))
+        Ok(catch_failure(|| self.read_part(bytes))?.map(|part| seal(&part).into()))
     }
 
     /// Returns whether the node has taken the view away, so that an error is not the database's.
@@ -76,36 +76,36 @@ impl Archive {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
         Ok(Some(match self.next.clone() {
-            Next::Head => {
-                self.next = Next::Rows(None);
+            NextPart::Head => {
+                self.next = NextPart::Rows(None);
                 Part::Head(self.reader.revision)
             }
-            Next::Rows(_) if self.calls < self.reader.revision.calls => {
+            NextPart::Rows(_) if self.calls < self.reader.revision.calls => {
                 let record = self.record_after(self.calls)?.ok_or("its journal is corrupt")?;
                 self.calls = record.after.calls;
                 Part::Record(record)
             }
-            Next::Rows(after) => {
-                let piece = read_rows(&self.reader, after, bytes)?;
-                self.next = if piece.is_last { Next::Nothing } else { Next::Rows(piece.end()) };
-                Part::Rows { rows: piece.rows, is_last: piece.is_last }
+            NextPart::Rows(after) => {
+                let chunk = read_rows(&self.reader, after, bytes)?;
+                self.next = if chunk.is_last { NextPart::Nothing } else { NextPart::Rows(chunk.end()) };
+                Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
-            Next::File(offset) => {
+            NextPart::File(offset) => {
                 // A restore needs the records in the file, too.
                 while self.calls < self.reader.revision.calls {
                     self.calls = self.record_after(self.calls)?.ok_or("its journal is corrupt")?.after.calls;
                 }
-                let piece = read_file(&self.reader, 0, offset, bytes)?;
-                let end = offset + length_of(&piece.bytes);
-                self.next = if end < piece.file.length { Next::File(end) } else { Next::Nothing };
-                Part::File(piece)
+                let chunk = read_file(&self.reader, 0, offset, bytes)?;
+                let end = offset + length_of(&chunk.bytes);
+                self.next = if end < chunk.file.length { NextPart::File(end) } else { NextPart::Nothing };
+                Part::File(chunk)
             }
-            Next::Nothing => return Ok(None),
+            NextPart::Nothing => return Ok(None),
         }))
     }
 
     fn of(engine: &mut Engine, calls: u64) -> DatabaseResult<Archive> {
-        let next = if engine.method == CopyMethod::File { Next::File(0) } else { Next::Head };
+        let next = if engine.method == CopyMethod::File { NextPart::File(0) } else { NextPart::Head };
         Ok(Archive { reader: engine.reader(DatabaseReader::Backup)?, anchor: None, calls, next })
     }
 
@@ -116,22 +116,22 @@ impl Archive {
     /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
         let mut end = self.reader.revision.calls;
-        let mut is_sound = true;
+        let mut is_intact = true;
         while self.calls < end {
             let middle = self.calls.midpoint(end);
             match self.record_after(middle)? {
                 Some(record) if record.after.index > index => end = middle,
                 Some(record) => {
                     self.calls = record.after.calls;
-                    is_sound = true;
+                    is_intact = true;
                 }
                 None => {
                     self.calls = middle + 1;
-                    is_sound = false;
+                    is_intact = false;
                 }
             }
         }
-        if is_sound { Ok(()) } else { Err("its journal is corrupt".into()) }
+        if is_intact { Ok(()) } else { Err("its journal is corrupt".into()) }
     }
 }
 
@@ -171,16 +171,16 @@ impl Restorer {
                 }
                 Part::Record(record) => {
                     let sealed = seal(&record);
-                    engine.stamp.base = engine.stamp.base.min(record.before.calls);
-                    engine.stamp.journal_bytes += length_of(&sealed);
+                    engine.header.base = engine.header.base.min(record.before.calls);
+                    engine.header.journal_bytes += length_of(&sealed);
                     engine.write(vec![(record.after.calls, Some(sealed))], false)?;
                 }
                 Part::Rows { rows, is_last } => {
-                    let phase = if is_last { Phase::Whole } else { engine.stamp.phase.clone() };
+                    let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
                     engine.add_rows(&rows, phase)?;
                     engine.commit(is_last)?;
                 }
-                Part::File(piece) => engine.restore_file(&piece)?,
+                Part::File(chunk) => engine.restore_file(&chunk)?,
             }
             // The next snapshot that this state machine gets may be any.
             engine.is_trusted = false;
@@ -191,11 +191,11 @@ impl Restorer {
 }
 
 impl Engine {
-    fn restore_file(&mut self, piece: &FilePiece) -> DatabaseResult<()> {
+    fn restore_file(&mut self, chunk: &FileChunk) -> DatabaseResult<()> {
         if !self.space.is_named {
             return Err("the backup has the file of a database, which needs `Stored::directory`".into());
         }
-        if !self.receive_file(None, piece)? {
+        if !self.receive_file(None, chunk)? {
             return Err(match self.fetch.missing_bytes {
                 Some(bytes) => {
                     format!("the backup needs {bytes} more bytes, so add space or move the database away")
@@ -207,7 +207,7 @@ impl Engine {
         if self.is_installing() {
             self.is_trusted = false;
             // No later start may install a file that the database has refused.
-            while self.install_piece().or_else(|error| self.discard_spool().and(Err(error)))? {}
+            while self.install_chunk().or_else(|error| self.discard_spool().and(Err(error)))? {}
             if !self.is_trusted {
                 return Err("the restored file cannot be read back".into());
             }
@@ -219,10 +219,10 @@ impl Engine {
 impl DatabaseHandle {
     /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last`.
     pub(crate) fn archive(&self, last: LogIndex) -> Result<Archive, CallError> {
-        self.with(|engine| match engine.gap(last)? {
+        self.with(|engine| match engine.find_gap(last)? {
             None => Archive::of(engine, engine.at.calls),
             Some(_) => {
-                Ok(Archive { anchor: Some(engine.at), ..Archive::of(engine, engine.stamp.head.calls)? })
+                Ok(Archive { anchor: Some(engine.at), ..Archive::of(engine, engine.header.head.calls)? })
             }
         })
     }
@@ -230,10 +230,10 @@ impl DatabaseHandle {
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
     pub(crate) fn archive_after(&self, snapshot: LogIndex) -> Result<Option<Archive>, CallError> {
         let open = |engine: &mut Engine| {
-            engine.is_current().then(|| Archive::of(engine, engine.stamp.base)).transpose()
+            engine.is_current().then(|| Archive::of(engine, engine.header.base)).transpose()
         };
         let Some(mut archive) = self.read(open)? else { return Ok(None) };
-        attempt(|| archive.skip_to(snapshot))?;
+        catch_failure(|| archive.skip_to(snapshot))?;
         Ok(Some(archive))
     }
 
@@ -260,7 +260,7 @@ impl DatabaseHandle {
                 return Ok(());
             };
             // An import can fail, and a file is not replaced within a transaction.
-            if engine.method == CopyMethod::File && engine.stamp.head.calls > 0 {
+            if engine.method == CopyMethod::File && engine.header.head.calls > 0 {
                 return Err("an import needs an empty database; move this one away".into());
             }
             let state = importer.machine().snapshot();
@@ -291,7 +291,7 @@ impl DatabaseHandle {
                     database.raised(&Context { version, ..Context::new(engine.at.index, 1) })?;
                 }
                 importer.import(&mut **database, version)?;
-                engine.stamp = Stamp { head: engine.at, base: engine.at.calls, ..Stamp::default() };
+                engine.header = Header { head: engine.at, base: engine.at.calls, ..Header::default() };
             }
             engine.write(Vec::new(), true)
         });

@@ -124,7 +124,7 @@ pub trait Database: Send + 'static {
     /// write-ahead log that readers have retained. The default is 0. See `docs/develop/on-disk-state.md#disk-space`.
     ///
     /// Do not count free pages if the engine may fill the holes of a sparse file first, as redb does. The disk could then run
-    /// out of space while the node still reports room.
+    /// out of space while the node still reports space.
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
         Ok(0)
     }

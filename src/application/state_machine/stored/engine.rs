@@ -10,8 +10,8 @@ use super::database::{CopyMethod, Database, DatabaseResult, JournalChange};
 use super::error::DatabaseError;
 use super::import::{AnyDatabase, IN_MEMORY, ImportPhase, Importer};
 use super::journal::{
-    self, ANCHOR, Anchor, Call, FORMAT, Kind, Phase, Record, Revision, STAMP, Stamp, StateGap, length_of,
-    seal, unseal,
+    self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT, HEADER_RECORD, Header, Phase, Record, Revision,
+    StateGap, length_of, seal, unseal,
 };
 use super::messages::{Fragment, ReceiverState};
 use super::readers::{Allowance, DatabaseReader, OpenView, Reader, Readers};
@@ -39,10 +39,10 @@ const TRANSFER_RATE: u64 = 100 * 1024 * 1024;
 /// Default time after which the deadline of a query passes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of old records that one commit deletes, and the bytes after which it deletes no further one.
-const TRIMMED_MAX: usize = 256;
-const TRIMMED_BYTES: u64 = 4 * 1024 * 1024;
+const TRIMMED_RECORDS_MAX: usize = 256;
+const TRIMMED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Ticks after a dropped reader in which no copy begins, so that the engine can reclaim its pages.
-const REST_TICKS: u32 = 2;
+const COPY_COOLDOWN_TICKS: u32 = 2;
 
 /// What this node keeps for another one that fetches the state from it.
 #[derive(Default)]
@@ -54,10 +54,10 @@ pub(super) struct Receiver {
     pub(super) credit: u64,
     /// Whether it still lacked something at its last request.
     pub(super) is_waiting: bool,
-    /// The piece that it gets in fragments.
+    /// The chunk that it gets in fragments.
     pub(super) encoded: Option<(ReceiverState, Fragment)>,
     /// Number of ticks since its last request.
-    pub(super) idle: u32,
+    pub(super) idle_ticks: u32,
 }
 
 /// The view that a receiver is copying.
@@ -69,34 +69,34 @@ pub(super) struct SentCopy {
 
 /// A transfer to this node.
 #[derive(Default)]
-pub(super) struct Fetch {
-    /// Beginning of a piece that arrives in fragments, and the checksum of that piece.
+pub(super) struct IncomingTransfer {
+    /// Beginning of a chunk that arrives in fragments, and the checksum of that chunk.
     pub(super) partial: Vec<u8>,
     pub(super) checksum: u64,
     pub(super) spool: Option<Spool>,
     /// Whether the missing calls have not fitted, so that a copy is tried.
     pub(super) wants_copy: bool,
-    pub(super) survey: Option<Survey>,
+    pub(super) estimate: Option<SizeEstimate>,
     /// The revision whose rows fit, but only in place of the old ones.
     pub(super) in_place: Option<Revision>,
-    /// Disk space that the last piece lacked.
+    /// Disk space that the last chunk lacked.
     pub(super) missing_bytes: Option<u64>,
     /// Bytes of rows after which that was found. The shortage counts until another attempt gets further.
-    pub(super) stopped_at: u64,
+    pub(super) stopped_at_bytes: u64,
     /// Ticks that are left of the pause after that, and its whole length.
-    pub(super) pauses_for: u32,
-    pub(super) last_pause: u32,
+    pub(super) backoff_ticks_left: u32,
+    pub(super) backoff_ticks: u32,
 }
 
 /// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
-pub(super) struct Survey {
-    pub(super) of: Revision,
+pub(super) struct SizeEstimate {
+    pub(super) revision: Revision,
     pub(super) after: Option<Bytes>,
     pub(super) bytes: u64,
     pub(super) old_rows: OldRows,
 }
 
-/// The part of the receiver's own rows that a survey has measured.
+/// The part of the receiver's own rows that an estimate has measured.
 #[derive(Default)]
 pub(super) struct OldRows {
     pub(super) bytes: u64,
@@ -131,20 +131,20 @@ pub(super) struct Engine {
     #[cfg(feature = "knobs")]
     pub(super) is_trimming: bool,
     /// Time of the last tick. There is about one a second.
-    pub(super) ticked_at: Instant,
+    pub(super) last_tick_at: Instant,
     /// Ticks before the next copy may begin.
-    pub(super) rests_for: u32,
+    pub(super) cooldown_ticks: u32,
     /// `None` once it is closed.
     pub(super) database: Option<Box<dyn AnyDatabase>>,
     pub(super) method: CopyMethod,
-    /// The stamp, including the open transaction.
-    pub(super) stamp: Stamp,
+    /// The header, including the open transaction.
+    pub(super) header: Header,
     /// Version of the state machine at the head, if the database has recorded it.
     pub(super) version: Option<u16>,
     /// Cluster time at the head, or zero if the database has not recorded it.
     pub(super) time: Duration,
     /// The snapshots that its anchor names.
-    anchored: Vec<Revision>,
+    anchored_snapshots: Vec<Revision>,
     /// Revision that the node's log has reached. It is behind the head while the journal is replayed.
     pub(super) at: Revision,
     /// That revision before the last snapshot was restored, and the version of that snapshot.
@@ -160,16 +160,16 @@ pub(super) struct Engine {
     batch: Option<(Revision, Vec<Call>)>,
     batch_bytes: usize,
     /// Bytes that were committed since the last sync.
-    unsynced: usize,
+    unsynced_bytes: usize,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
     pub(super) checkpoint: LogIndex,
     /// Whether this process began with a forced recovery, whose snapshot becomes durable only with the node's first write.
     pub(super) has_recovered: bool,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
     pub(super) is_identified: bool,
-    pub(super) fetch: Fetch,
+    pub(super) fetch: IncomingTransfer,
     /// Whether this process has looked for the spool of an earlier one.
-    pub(super) has_resumed: bool,
+    pub(super) has_loaded_spool: bool,
     pub(super) space: Space,
     pub(super) importer: Option<Box<dyn Importer>>,
     pub(super) import_phase: ImportPhase,
@@ -193,15 +193,15 @@ impl Engine {
             trim_waits_for: None,
             #[cfg(feature = "knobs")]
             is_trimming: false,
-            ticked_at: Instant::ORIGIN,
-            rests_for: 0,
+            last_tick_at: Instant::ORIGIN,
+            cooldown_ticks: 0,
             lowest_version: *database.rules().versions().start(),
             method: database.copy_method(),
             database: Some(database),
-            stamp: Stamp::default(),
+            header: Header::default(),
             version: None,
             time: Duration::ZERO,
-            anchored: Vec::new(),
+            anchored_snapshots: Vec::new(),
             at: Revision::default(),
             before_snapshot: Revision::default(),
             snapshot_version: 1,
@@ -212,12 +212,12 @@ impl Engine {
             batch: None,
             batch_bytes: 0,
             // The last process may have left its commits in the page cache.
-            unsynced: 1,
+            unsynced_bytes: 1,
             checkpoint: LogIndex::default(),
             has_recovered: false,
             is_identified: false,
-            fetch: Fetch::default(),
-            has_resumed: false,
+            fetch: IncomingTransfer::default(),
+            has_loaded_spool: false,
             space: Space::new(),
             importer: None,
             import_phase: ImportPhase::Off,
@@ -227,17 +227,18 @@ impl Engine {
             failure: None,
         };
         catch_panic(|| engine.load())?.map_err(|error| match error.downcast() {
-            Ok(refusal) => *refusal,
+            Ok(database_error) => *database_error,
             Err(error) => DatabaseError::from(CallError::new(error)),
         })?;
-        engine.is_usable = engine.stamp.phase == Phase::Whole && engine.stamp.head == Revision::default();
+        engine.is_usable =
+            engine.header.phase == Phase::Complete && engine.header.head == Revision::default();
         Ok(engine)
     }
 
     /// Reads the progress of a database that has just been opened. A new one gets its initial data.
     pub(super) fn load(&mut self) -> DatabaseResult<()> {
-        let view = self.committed()?;
-        let Some((_, stamp)) = view.journal(STAMP)? else {
+        let view = self.committed_view()?;
+        let Some((_, header)) = view.journal(HEADER_RECORD)? else {
             let mut has_rows = false;
             view.rows_as(1, None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
             drop(view);
@@ -247,28 +248,28 @@ impl Engine {
             self.initialize()?;
             return self.write(Vec::new(), false);
         };
-        if let Some((format, _)) = journal::checked(&stamp).filter(|(format, _)| *format != FORMAT) {
+        if let Some((format, _)) = journal::verify_checksum(&header).filter(|(format, _)| *format != FORMAT) {
             return Err(DatabaseError::Format(format).into());
         }
-        self.stamp = unseal(&stamp).unwrap_or(Stamp { phase: Phase::Void, ..Stamp::default() });
-        let anchor: Option<Anchor> = view.journal(ANCHOR)?.and_then(|(_, record)| unseal(&record));
-        let last = journal::record_after(&**view, self.stamp.head.calls.saturating_sub(1))?;
+        self.header = unseal(&header).unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
+        let anchor: Option<Anchor> = view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| unseal(&record));
+        let last = journal::record_after(&**view, self.header.head.calls.saturating_sub(1))?;
         let time = last.as_ref().and_then(|record| Some(record.calls.last()?.time));
         self.time = time.or(anchor.as_ref().map(|anchor| anchor.time)).unwrap_or_default();
         let last = last.and_then(|record| Some(record.calls.last()?.version));
         // A corrupt record may have raised the rows beyond the version in the anchor.
-        let anchor = anchor.filter(|_| last.is_some() || self.stamp.base == self.stamp.head.calls);
+        let anchor = anchor.filter(|_| last.is_some() || self.header.base == self.header.head.calls);
         self.version = last.or(anchor.as_ref().map(|anchor| anchor.version));
-        self.anchored = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
+        self.anchored_snapshots = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
         Ok(())
     }
 
     /// Writes the initial data to a database without rows, in the open transaction.
     pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
-        self.stamp = Stamp::default();
+        self.header = Header::default();
         self.version = None;
         self.time = Duration::ZERO;
-        self.anchored.clear();
+        self.anchored_snapshots.clear();
         self.database()?.initialize()
     }
 
@@ -295,7 +296,7 @@ impl Engine {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        attempt(|| work(self)).map_err(|mut failure| {
+        catch_failure(|| work(self)).map_err(|mut failure| {
             if self.space.release_ballast() {
                 failure = CallError::new(format!(
                     "{failure} (the disk is full: restart the node, and delete data or add space)"
@@ -315,7 +316,7 @@ impl Engine {
         self.is_usable = false;
         self.is_identified |= at.calls > 0;
         self.replayed.clear();
-        if self.is_trusted && at != self.stamp.head {
+        if self.is_trusted && at != self.header.head {
             // The node finds an error through the handle.
             let _ = self.guard(Engine::write_anchor);
         } else if self.is_trusted {
@@ -329,32 +330,35 @@ impl Engine {
         self.commit(false)?;
         self.is_trusted = true;
         // The last snapshot may not be durable yet.
-        self.anchored = vec![self.before_snapshot, self.at];
-        let anchor =
-            Anchor { snapshots: self.anchored.clone(), version: self.head_version(), time: self.time };
-        self.write(vec![(ANCHOR, Some(seal(&anchor)))], true)
+        self.anchored_snapshots = vec![self.before_snapshot, self.at];
+        let anchor = Anchor {
+            snapshots: self.anchored_snapshots.clone(),
+            version: self.head_version(),
+            time: self.time,
+        };
+        self.write(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], true)
     }
 
     /// Returns whether the anchor names the node's snapshot.
     pub(super) fn is_anchored(&self) -> bool {
-        self.at.calls > 0 && self.anchored.contains(&self.at)
+        self.at.calls > 0 && self.anchored_snapshots.contains(&self.at)
     }
 
     /// Checks that the database contains the node's revision, and no call after the `last` index of its log.
-    pub(super) fn gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
+    pub(super) fn find_gap(&mut self, last: LogIndex) -> DatabaseResult<Option<StateGap>> {
         let view = self.view()?;
-        let stamp = &self.stamp;
+        let header = &self.header;
         let at = self.at;
-        Ok(Some(match stamp.phase {
+        Ok(Some(match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
-            Phase::Void => StateGap::Foreign,
-            Phase::Whole if stamp.head.calls == 0 && at.calls > 0 => StateGap::Empty,
-            Phase::Whole if stamp.head.calls < at.calls => StateGap::Behind,
-            Phase::Whole if stamp.base > at.calls => StateGap::Ahead,
-            Phase::Whole if journal::calls_after(&**view, stamp, at)?.is_none() => StateGap::Foreign,
-            Phase::Whole if stamp.head.index > last => StateGap::Ahead,
-            Phase::Whole if !journal::leads_to_head(&**view, stamp, at)? => StateGap::Foreign,
-            Phase::Whole => return Ok(None),
+            Phase::Corrupt => StateGap::Foreign,
+            Phase::Complete if header.head.calls == 0 && at.calls > 0 => StateGap::Empty,
+            Phase::Complete if header.head.calls < at.calls => StateGap::Behind,
+            Phase::Complete if header.base > at.calls => StateGap::Ahead,
+            Phase::Complete if journal::calls_after(&**view, header, at)?.is_none() => StateGap::Foreign,
+            Phase::Complete if header.head.index > last => StateGap::Ahead,
+            Phase::Complete if !journal::leads_to_head(&**view, header, at)? => StateGap::Foreign,
+            Phase::Complete => return Ok(None),
         }))
     }
 
@@ -364,7 +368,7 @@ impl Engine {
 
     /// Returns whether the rows are those of the node's revision.
     pub(super) fn is_current(&self) -> bool {
-        self.is_usable && self.at == self.stamp.head
+        self.is_usable && self.at == self.header.head
     }
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
@@ -378,7 +382,7 @@ impl Engine {
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
     pub(super) fn call(&mut self, call: Call) -> DatabaseResult<Bytes> {
         if self.import_phase != ImportPhase::Off {
-            return call.make_in_memory(self.importing_machine()?);
+            return call.execute_in_memory(self.importing_machine()?);
         }
         if !self.is_usable {
             return Err("the database does not have the state that the command follows".into());
@@ -388,7 +392,7 @@ impl Engine {
         }
         if self.is_current() {
             let answer = self.append(call)?;
-            self.at = self.stamp.head;
+            self.at = self.header.head;
             return Ok(answer);
         }
         let after = self.at.after(&call);
@@ -409,7 +413,7 @@ impl Engine {
     pub(super) fn next_recorded(&mut self) -> DatabaseResult<Option<&Call>> {
         if self.replayed.is_empty() {
             let view = self.view()?;
-            self.replayed = journal::calls_after(&**view, &self.stamp, self.at)?.unwrap_or_default().into();
+            self.replayed = journal::calls_after(&**view, &self.header, self.at)?.unwrap_or_default().into();
         }
         Ok(self.replayed.front())
     }
@@ -425,19 +429,19 @@ impl Engine {
         if self.is_current() {
             return self.database()?.next_deadline();
         }
-        Ok(self.next_recorded()?.filter(|next| next.kind == Kind::Timer).map(|timer| timer.time))
+        Ok(self.next_recorded()?.filter(|next| next.kind == CallKind::Timer).map(|timer| timer.time))
     }
 
     /// Makes a call at the head of the database.
     pub(super) fn append(&mut self, mut call: Call) -> DatabaseResult<Bytes> {
-        call.make(self.database()?)?;
+        call.execute(self.database()?)?;
         let answer = call.answer.clone();
-        let before = self.stamp.head;
-        self.stamp.head = before.after(&call);
+        let before = self.header.head;
+        self.header.head = before.after(&call);
         self.version = Some(call.version);
         self.time = call.time;
         self.batch_bytes += call.length();
-        self.space.note_write(call.length());
+        self.space.record_write(call.length());
         self.batch.get_or_insert((before, Vec::new())).1.push(call);
         // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
         if self.batch_bytes >= Knob::BatchBytes.or(BATCH_BYTES) || self.space.needs_sync() {
@@ -449,34 +453,35 @@ impl Engine {
     /// Commits the open transaction, if it has any calls.
     pub(super) fn commit(&mut self, sync: bool) -> DatabaseResult<()> {
         let Some((before, calls)) = self.batch.take() else {
-            return if sync && self.unsynced > 0 { self.write(Vec::new(), true) } else { Ok(()) };
+            return if sync && self.unsynced_bytes > 0 { self.write(Vec::new(), true) } else { Ok(()) };
         };
         // Some engines reuse the pages of a view only after a sync.
         let sync = self.drop_costly_readers() || sync;
         let mut changes = self.trim()?;
-        let record = seal(&Record { before, after: self.stamp.head, calls });
-        self.stamp.journal_bytes += length_of(&record);
-        self.stamp.size += length_of(&record);
-        self.readers.written += length_of(&record);
-        self.unsynced += core::mem::take(&mut self.batch_bytes);
-        changes.push((self.stamp.head.calls, Some(record)));
+        let record = seal(&Record { before, after: self.header.head, calls });
+        self.header.journal_bytes += length_of(&record);
+        self.header.size += length_of(&record);
+        self.readers.written_bytes += length_of(&record);
+        self.unsynced_bytes += core::mem::take(&mut self.batch_bytes);
+        changes.push((self.header.head.calls, Some(record)));
         self.write(changes, sync)
     }
 
-    /// Commits the open transaction together with the stamp. Nothing else commits.
+    /// Commits the open transaction together with the header. Nothing else commits.
     pub(super) fn write(&mut self, mut changes: Vec<JournalChange>, sync: bool) -> DatabaseResult<()> {
-        let sync = sync || self.space.needs_sync() || self.unsynced >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
-        changes.push((STAMP, Some(seal(&self.stamp))));
+        let sync =
+            sync || self.space.needs_sync() || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES);
+        changes.push((HEADER_RECORD, Some(seal(&self.header))));
         self.views.clear();
         if sync {
             self.view_at_sync = self.oldest_view().cloned();
         }
         self.database()?.commit(&changes, sync)?;
-        self.unsynced = self.unsynced.max(1);
+        self.unsynced_bytes = self.unsynced_bytes.max(1);
         if sync {
             self.database()?.sync_commits()?;
-            self.unsynced = 0;
-            self.space.unsynced = 0;
+            self.unsynced_bytes = 0;
+            self.space.unsynced_bytes = 0;
         }
         self.space.release_ballast();
         Ok(())
@@ -494,31 +499,31 @@ impl Engine {
     fn allowance(&self) -> Allowance {
         Allowance {
             bytes: self.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_BYTES))),
-            space: self.space.for_reader(),
+            space: self.space.reader_allowance(),
         }
     }
 
     /// Takes the views of the readers that retain too much. Returns whether there were any.
     pub(super) fn drop_costly_readers(&mut self) -> bool {
-        let has_dropped = self.readers.enforce(self.allowance(), self.space.room());
+        let has_dropped = self.readers.enforce(self.allowance(), self.space.usable_bytes());
         if has_dropped {
             self.receivers
                 .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_dropped()));
-            self.rests_for = REST_TICKS;
+            self.cooldown_ticks = COPY_COOLDOWN_TICKS;
         }
         has_dropped
     }
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
     pub(super) fn trim(&mut self) -> DatabaseResult<Vec<JournalChange>> {
-        let limit = if self.space.is_tight() { 0 } else { self.journal_bytes };
-        let limit = limit.max(self.stamp.journal_bytes.saturating_sub(TRIMMED_BYTES));
+        let limit = if self.space.must_trim_journal() { 0 } else { self.journal_bytes };
+        let limit = limit.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut changes = Vec::new();
         self.trim_waits_for = None;
-        while self.stamp.journal_bytes > limit && changes.len() < TRIMMED_MAX {
+        while self.header.journal_bytes > limit && changes.len() < TRIMMED_RECORDS_MAX {
             // The last record stays, because it has the version of the rows.
-            let oldest = self.committed()?.journal(self.stamp.base + 1)?;
-            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.stamp.head.calls) else {
+            let oldest = self.committed_view()?.journal(self.header.base + 1)?;
+            let Some((number, oldest)) = oldest.filter(|(number, _)| *number < self.header.head.calls) else {
                 break;
             };
             // A corrupt record is of no use to any node.
@@ -527,13 +532,13 @@ impl Engine {
             if is_after_snapshot || self.keeps_for_receiver(number) {
                 break;
             }
-            self.stamp.base = number;
-            self.stamp.journal_bytes = self.stamp.journal_bytes.saturating_sub(length_of(&oldest));
+            self.header.base = number;
+            self.header.journal_bytes = self.header.journal_bytes.saturating_sub(length_of(&oldest));
             changes.push((number, None));
         }
         #[cfg(feature = "knobs")]
         {
-            self.is_trimming = changes.len() == TRIMMED_MAX;
+            self.is_trimming = changes.len() == TRIMMED_RECORDS_MAX;
         }
         Ok(changes)
     }
@@ -541,8 +546,8 @@ impl Engine {
     /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
     fn keeps_for_receiver(&mut self, oldest: u64) -> bool {
         let allowance = self.allowance();
-        let retained = self.stamp.journal_bytes;
-        let space = if self.space.is_short(0) { allowance.space } else { u64::MAX };
+        let retained = self.header.journal_bytes;
+        let space = if self.space.is_low_after(0) { allowance.space } else { u64::MAX };
         // One that has a view is judged as a reader.
         let is_costly = |_: &NodeId, receiver: &mut Receiver| {
             let limit = allowance.bytes.saturating_add(receiver.credit).min(space);
@@ -550,7 +555,7 @@ impl Engine {
         };
         for (node, receiver) in self.receivers.extract_if(.., is_costly) {
             if receiver.is_waiting {
-                self.readers.note_dropped(DatabaseReader::Transfer(node));
+                self.readers.record_dropped(DatabaseReader::Transfer(node));
             }
         }
         self.trim_waits_for =
@@ -561,11 +566,11 @@ impl Engine {
     /// Returns a view of the head.
     pub(super) fn view(&mut self) -> DatabaseResult<Arc<OpenView>> {
         self.commit(false)?;
-        self.committed()
+        self.committed_view()
     }
 
     /// Returns a view of the last commit that no other reader has.
-    pub(super) fn committed(&mut self) -> DatabaseResult<Arc<OpenView>> {
+    pub(super) fn committed_view(&mut self) -> DatabaseResult<Arc<OpenView>> {
         if let Some(idle) = self.views.iter().find(|view| Arc::strong_count(view) == 1) {
             return Ok(Arc::clone(idle));
         }
@@ -579,9 +584,14 @@ impl Engine {
 
     /// Returns a reader of the head. There must be no open transaction.
     pub(super) fn reader(&mut self, purpose: DatabaseReader) -> DatabaseResult<Arc<Reader>> {
-        let reader =
-            Reader::new(self.committed()?, self.stamp.head, self.head_version(), self.time, self.stamp.size);
-        Ok(self.readers.register(purpose, reader, self.space.room()))
+        let reader = Reader::new(
+            self.committed_view()?,
+            self.header.head,
+            self.head_version(),
+            self.time,
+            self.header.size,
+        );
+        Ok(self.readers.register(purpose, reader, self.space.usable_bytes()))
     }
 
     /// Takes all views away before the state is replaced. Returns whether the last read has returned.
@@ -605,10 +615,10 @@ impl Engine {
         self.close_views()?;
         self.database()?.clear_as(version)?;
         let phase = Phase::Copying { after: None, source };
-        self.stamp = Stamp { head, base: head.calls, journal_bytes: 0, size: 0, phase };
+        self.header = Header { head, base: head.calls, journal_bytes: 0, size: 0, phase };
         self.version = Some(version);
         self.time = time;
-        self.anchored.clear();
+        self.anchored_snapshots.clear();
         Ok(())
     }
 
@@ -620,15 +630,15 @@ impl Engine {
             self.database()?.insert_as(version, key, value)?;
             length += key.len() + value.len();
         }
-        self.stamp.size += to_u64(length);
-        self.unsynced += length;
-        self.space.note_write(length);
-        self.stamp.phase = phase;
+        self.header.size += to_u64(length);
+        self.unsynced_bytes += length;
+        self.space.record_write(length);
+        self.header.phase = phase;
         self.write(Vec::new(), false)
     }
 }
 
 /// Runs `work`, and returns the message of its error or its panic.
-pub(super) fn attempt<T>(work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, CallError> {
+pub(super) fn catch_failure<T>(work: impl FnOnce() -> DatabaseResult<T>) -> Result<T, CallError> {
     catch_panic(work)?.map_err(CallError::new)
 }

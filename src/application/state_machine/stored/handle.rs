@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::database::{CopyMethod, DatabaseResult};
-use super::engine::{Engine, Fetch, attempt};
+use super::engine::{Engine, IncomingTransfer, catch_failure};
 use super::error::DatabaseError;
 use super::journal::{Phase, StateGap, length_of, seal};
 use super::messages::{Fragment, Request};
@@ -21,11 +21,11 @@ use crate::base::time::Instant;
 /// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
 const TICK: Duration = Duration::from_millis(900);
 /// Number of ticks without a request after which a source releases what it has kept for a receiver.
-const IDLE_MAX: u32 = 120;
+const IDLE_TICKS_MAX: u32 = 120;
 /// Number of ticks after a failed read in which no copy begins.
-const UNREADABLE_TICKS: u32 = 10;
-/// Number of pieces of a spool that one round verifies or installs.
-const PIECES_PER_ROUND: usize = 16;
+const UNREADABLE_COOLDOWN_TICKS: u32 = 10;
+/// Number of chunks of a spool that one round verifies or installs.
+const CHUNKS_PER_ROUND: usize = 16;
 
 /// What a node knows when it begins a round of maintenance.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(crate) struct Maintenance {
 pub(crate) struct Round {
     pub(crate) report: Report,
     pub(crate) resources: Resources,
-    /// The request for the next piece.
+    /// The request for the next chunk.
     pub(crate) request: Bytes,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Resources {
     pub(crate) missing_bytes: Option<u64>,
     /// Bytes of an unfinished copy that are on the disk.
     pub(crate) copied_bytes: u64,
-    /// Whether the next round has work that needs no piece.
+    /// Whether the next round has work that needs no chunk.
     pub(crate) has_more: bool,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Report {
     pub(crate) size: u64,
     /// The node from which the database is being copied.
     pub(crate) source: Option<NodeId>,
-    /// If the piece was of use, its length and the time that it takes at the rate limit.
+    /// If the chunk was of use, its length and the time that it takes at the rate limit.
     pub(crate) stored: Option<(u64, Duration)>,
     /// Next deadline of the state machine, if the database was checked.
     pub(crate) deadline: Option<Duration>,
@@ -132,7 +132,7 @@ impl DatabaseHandle {
     ) -> Result<T, CallError> {
         let mut engine = self.lock();
         engine.guard(|engine| engine.commit(false))?;
-        attempt(|| work(&mut engine))
+        catch_failure(|| work(&mut engine))
     }
 
     /// Sets the directory. One that the application has named stays.
@@ -166,7 +166,7 @@ impl DatabaseHandle {
         })
     }
 
-    /// Commits the open transaction, stores a piece, and checks the database and its disk.
+    /// Commits the open transaction, stores a chunk, and checks the database and its disk.
     pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
         self.with(|engine| {
             let mut round = Round::default();
@@ -175,7 +175,7 @@ impl DatabaseHandle {
                 engine.checkpoint = maintenance.checkpoint;
             }
             engine.advance_clock(maintenance.now);
-            engine.tidy()?;
+            engine.clean_up()?;
             if let Some(last) = maintenance.checks {
                 engine.continue_fetch(last, maintenance.piece, &mut round)?;
             }
@@ -185,22 +185,25 @@ impl DatabaseHandle {
         })
     }
 
-    /// Answers a request with a piece, or with the next fragment of one.
+    /// Answers a request with a chunk, or with the next fragment of one.
     pub(crate) fn serve(&self, service: Service, request: &[u8]) -> Result<Bytes, CallError> {
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.read(|engine| engine.plan(service, &request))?;
-        let most = plan.message_bytes(service.bytes);
+        let fragment_bytes_max = plan.message_bytes(service.bytes);
         // A later view may not have the row that cannot be read.
-        let piece = attempt(|| plan.read(&request, service.bytes))
-            .inspect_err(|_| self.lock().note_unreadable(service.to))?;
-        let length = piece.bytes.len();
+        let chunk = catch_failure(|| plan.read(&request, service.bytes))
+            .inspect_err(|_| self.lock().on_unreadable(service.to))?;
+        let length = chunk.bytes.len();
         let offset = if request.offset < length { request.offset } else { 0 };
-        let fragment =
-            Fragment { offset, bytes: piece.bytes.slice(offset..length.min(offset + most)), ..piece };
-        if length > most
+        let fragment = Fragment {
+            offset,
+            bytes: chunk.bytes.slice(offset..length.min(offset + fragment_bytes_max)),
+            ..chunk
+        };
+        if length > fragment_bytes_max
             && let Some(receiver) = self.lock().receivers.get_mut(&service.to)
         {
-            receiver.encoded = Some((request.have, piece));
+            receiver.encoded = Some((request.receiver_state, chunk));
         }
         Ok(seal(&fragment).into())
     }
@@ -211,54 +214,54 @@ impl DatabaseHandle {
         let handle = self.clone();
         Box::new(move || {
             let reader = reader?;
-            let digest = attempt(|| hash_rows(&reader));
+            let digest = catch_failure(|| hash_rows(&reader));
             if reader.is_dropped() {
                 return Ok(None);
             }
-            digest.inspect(|digest| handle.lock().stamp.size = digest.bytes).map(Some)
+            digest.inspect(|digest| handle.lock().header.size = digest.bytes).map(Some)
         })
     }
 }
 
 impl Engine {
     /// Releases the view of a receiver. It gets none for a while, so that it turns to another node.
-    fn note_unreadable(&mut self, node: NodeId) {
+    fn on_unreadable(&mut self, node: NodeId) {
         self.receivers.remove(&node);
-        self.rests_for = UNREADABLE_TICKS;
+        self.cooldown_ticks = UNREADABLE_COOLDOWN_TICKS;
     }
 
     fn advance_clock(&mut self, now: Instant) {
         self.readers.expire_queries(now, self.query_timeout);
-        if now < self.ticked_at + TICK {
+        if now < self.last_tick_at + TICK {
             return;
         }
-        self.ticked_at = now;
-        self.rests_for = self.rests_for.saturating_sub(1);
-        self.fetch.pauses_for = self.fetch.pauses_for.saturating_sub(1);
+        self.last_tick_at = now;
+        self.cooldown_ticks = self.cooldown_ticks.saturating_sub(1);
+        self.fetch.backoff_ticks_left = self.fetch.backoff_ticks_left.saturating_sub(1);
         for receiver in self.receivers.values_mut() {
-            receiver.idle += 1;
+            receiver.idle_ticks += 1;
         }
-        self.receivers.retain(|_, receiver| receiver.idle <= IDLE_MAX);
-        if self.is_usable && self.stamp.head.calls > 0 {
+        self.receivers.retain(|_, receiver| receiver.idle_ticks <= IDLE_TICKS_MAX);
+        if self.is_usable && self.header.head.calls > 0 {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.space.grow_ballast();
         }
     }
 
     /// Commits the open transaction, releases what is no longer needed, and measures the space.
-    fn tidy(&mut self) -> DatabaseResult<()> {
+    fn clean_up(&mut self) -> DatabaseResult<()> {
         self.space.release_ballast();
         self.commit(self.space.needs_sync())?;
-        // Some engines reuse the pages of a view only after a sync, and without room no write may follow.
-        let lacks_room = self.space.is_full || self.fetch.missing_bytes.is_some();
-        let sync = self.drop_costly_readers() || (lacks_room && self.can_release_pages());
+        // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
+        let is_out_of_space = self.space.is_full || self.fetch.missing_bytes.is_some();
+        let sync = self.drop_costly_readers() || (is_out_of_space && self.can_release_pages());
         // A database that has not been checked may belong to another cluster.
         let trimmed = if self.is_usable { self.trim()? } else { Vec::new() };
         if sync || !trimmed.is_empty() {
             self.write(trimmed, sync)?;
         }
         self.space.reusable = 0;
-        if self.space.is_tight() {
+        if self.space.must_trim_journal() {
             self.measure_reusable()?;
         }
         Ok(())
@@ -273,31 +276,31 @@ impl Engine {
         Ok(())
     }
 
-    /// Stores a piece or installs a part of the spool, and checks whether the database has the state.
+    /// Stores a chunk or installs a part of the spool, and checks whether the database has the state.
     fn continue_fetch(
         &mut self,
         last: LogIndex,
-        piece: Option<(NodeId, Bytes)>,
+        chunk: Option<(NodeId, Bytes)>,
         round: &mut Round,
     ) -> DatabaseResult<()> {
         let Round { report, resources, .. } = round;
         self.resume_spool()?;
-        report.gap = self.gap(last)?;
+        report.gap = self.find_gap(last)?;
         self.is_trusted |= self.is_anchored();
         if report.gap.is_some() {
-            if self.is_installing() || self.fetch.pauses_for > 0 {
+            if self.is_installing() || self.fetch.backoff_ticks_left > 0 {
                 // The source is not the reason for the wait, so the node stays with it.
                 report.stored = Some((0, TICK));
-            } else if let Some((source, piece)) = piece
-                && self.receive(source, &piece)?
+            } else if let Some((source, chunk)) = chunk
+                && self.receive(source, &chunk)?
             {
-                let nanos = length_of(&piece).saturating_mul(1_000_000_000) / self.transfer_rate.max(1);
-                report.stored = Some((length_of(&piece), Duration::from_nanos(nanos)));
+                let nanos = length_of(&chunk).saturating_mul(1_000_000_000) / self.transfer_rate.max(1);
+                report.stored = Some((length_of(&chunk), Duration::from_nanos(nanos)));
             }
-            for _ in 0..PIECES_PER_ROUND {
-                resources.has_more = self.install_piece()?;
+            for _ in 0..CHUNKS_PER_ROUND {
+                resources.has_more = self.install_chunk()?;
             }
-            report.gap = self.gap(last)?;
+            report.gap = self.find_gap(last)?;
         }
         self.is_usable = report.gap.is_none();
         // The node acknowledges entries from now on, so a crash must not take the state away again.
@@ -305,12 +308,12 @@ impl Engine {
         if self.is_usable {
             self.is_trusted = true;
             self.discard_spool()?;
-            self.fetch = Fetch::default();
+            self.fetch = IncomingTransfer::default();
             if self.is_current() {
                 // Below feature level 6, a copy does not name its version.
                 self.version = self.version.max(Some(self.snapshot_version));
             }
-            self.tidy()?;
+            self.clean_up()?;
         }
         report.deadline = self.next_deadline()?;
         Ok(())
@@ -321,24 +324,24 @@ impl Engine {
         if let Some(spool) = &self.fetch.spool {
             report.source = spool.source;
             resources.copied_bytes = spool.end.offset;
-        } else if let Phase::Copying { source, .. } = self.stamp.phase {
+        } else if let Phase::Copying { source, .. } = self.header.phase {
             report.source = source;
-            resources.copied_bytes = self.stamp.size;
+            resources.copied_bytes = self.header.size;
         }
-        report.head = self.stamp.head.index;
-        report.size = self.stamp.size;
+        report.head = self.header.head.index;
+        report.size = self.header.size;
         report.wants_snapshot = self.is_usable && self.at.calls > 0 && !self.is_identified;
         let in_journal =
-            self.trim_waits_for.map(|node| (self.stamp.journal_bytes, DatabaseReader::Transfer(node)));
+            self.trim_waits_for.map(|node| (self.header.journal_bytes, DatabaseReader::Transfer(node)));
         let oldest = self.readers.oldest().max(in_journal).filter(|(bytes, _)| *bytes > 0);
         resources.usage = DatabaseUsage {
             free_bytes: self.space.free(),
-            journal_bytes: self.stamp.journal_bytes,
+            journal_bytes: self.header.journal_bytes,
             oldest_reader: oldest.map(|(_, reader)| reader),
             retained_bytes: oldest.map_or(0, |(bytes, _)| bytes),
             dropped_readers: self.readers.dropped,
         };
-        resources.is_full = self.space.review();
+        resources.is_full = self.space.update_is_full();
         resources.command_limit = self.space.command_limit();
         resources.window = self.space.window();
         resources.reserve = self.space.reserve;

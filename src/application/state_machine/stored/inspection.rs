@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Stored;
 use super::engine::Engine;
-use super::journal::{Phase, Record, STAMP, Stamp, length_of, unseal};
+use super::journal::{HEADER_RECORD, Header, Phase, Record, length_of, unseal};
 use crate::application::state_machine::Context;
 use crate::base::id::LogIndex;
 
@@ -17,35 +17,35 @@ impl Stored {
     #[must_use]
     pub fn contents(&self) -> Option<(u64, LogIndex, BTreeMap<Bytes, Bytes>)> {
         let contents = |engine: &mut Engine| {
-            if engine.stamp.phase != Phase::Whole {
+            if engine.header.phase != Phase::Complete {
                 return Ok(None);
             }
             let mut rows = BTreeMap::new();
-            engine.committed()?.rows_as(engine.head_version(), None, &mut |key, value| {
+            engine.committed_view()?.rows_as(engine.head_version(), None, &mut |key, value| {
                 rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 true
             })?;
-            Ok(Some((engine.stamp.head.calls, engine.stamp.head.index, rows)))
+            Ok(Some((engine.header.head.calls, engine.header.head.index, rows)))
         };
         self.handle.read(contents).ok()?
     }
 
-    /// Returns whether the node has a whole state of its cluster, and a directory with room for a copy.
+    /// Returns whether the node has a whole state of its cluster, and a directory with space for a copy.
     #[doc(hidden)]
     #[must_use]
     pub fn can_keep_state(&self) -> bool {
         let engine = self.handle.lock();
-        let has_room = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.stamp.size);
-        // After a failure, the stamp can describe commits that never reach the disk.
-        let is_whole = engine.failure.is_none() && engine.stamp.phase == Phase::Whole;
-        has_room && engine.is_trusted && is_whole && engine.stamp.head.calls > 0
+        let has_space = engine.space.directory.is_some() && engine.space.can_spare(2 * engine.header.size);
+        // After a failure, the header can describe commits that never reach the disk.
+        let is_whole = engine.failure.is_none() && engine.header.phase == Phase::Complete;
+        has_space && engine.is_trusted && is_whole && engine.header.head.calls > 0
     }
 
     /// Returns whether a log that ends at `last` leads from the restored snapshot to the rows.
     #[doc(hidden)]
     #[must_use]
     pub fn follows_log(&self, last: LogIndex) -> bool {
-        self.handle.read(|engine| engine.gap(last)) == Ok(None)
+        self.handle.read(|engine| engine.find_gap(last)) == Ok(None)
     }
 
     /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
@@ -54,16 +54,16 @@ impl Stored {
     #[must_use]
     pub fn excess_journal_bytes(&self) -> Option<u64> {
         let mut engine = self.handle.lock();
-        if engine.stamp.journal_bytes <= engine.journal_bytes {
+        if engine.header.journal_bytes <= engine.journal_bytes {
             return Some(0);
         }
         if engine.is_trimming {
             return None;
         }
-        let view = engine.committed().ok()?;
+        let view = engine.committed_view().ok()?;
         let mut from = 1;
         let mut bytes = 0;
-        let head = unseal::<Stamp>(&view.journal(STAMP).ok()??.1)?.head.calls;
+        let head = unseal::<Header>(&view.journal(HEADER_RECORD).ok()??.1)?.head.calls;
         // The last committed record always stays.
         while let Some((number, record)) = view.journal(from).ok()?.filter(|(number, _)| *number < head)
             && unseal::<Record>(&record)?.after.index <= engine.checkpoint

@@ -1,7 +1,7 @@
 //! The journal: the latest calls that have changed a database, with their answers, stored in that database.
 //!
 //! ```text
-//!   record 0         the stamp: the revision of the rows, and the call at which the journal begins
+//!   record 0         the header: the revision of the rows, and the call at which the journal begins
 //!   record n         the calls of one commit, of which the last one leads to revision n
 //!   record 2⁶³ − 1   the anchor, once the node has had to fetch a state
 //! ```
@@ -24,10 +24,10 @@ use crate::base::primitives::{saturating_u64, to_u64};
 
 /// Version of the format of records.
 pub(super) const FORMAT: u8 = 1;
-/// Number of the record that holds the stamp.
-pub(super) const STAMP: u64 = 0;
+/// Number of the record that holds the header.
+pub(super) const HEADER_RECORD: u64 = 0;
 /// Number of the record that holds the anchor. Release 0.1.3 never reads it.
-pub(super) const ANCHOR: u64 = i64::MAX.unsigned_abs();
+pub(super) const ANCHOR_RECORD: u64 = i64::MAX.unsigned_abs();
 
 /// Identifies a state by the calls that have produced it. States of different clusters have different revisions.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -43,11 +43,11 @@ pub(super) struct Revision {
 impl Revision {
     pub(super) fn after(self, call: &Call) -> Revision {
         let (number, command) = match &call.kind {
-            Kind::Command(command) => (0, &command[..]),
-            Kind::SessionEnd(session) => (session.value(), &[][..]),
-            Kind::Raise => (u64::MAX, &[][..]),
-            Kind::Timer => (u64::MAX - 1, &[][..]),
-            Kind::Recovery => (u64::MAX - 2, &[][..]),
+            CallKind::Command(command) => (0, &command[..]),
+            CallKind::SessionEnd(session) => (session.value(), &[][..]),
+            CallKind::Raise => (u64::MAX, &[][..]),
+            CallKind::Timer => (u64::MAX - 1, &[][..]),
+            CallKind::Recovery => (u64::MAX - 2, &[][..]),
         };
         let time = saturating_u64(call.time.as_nanos());
         let head = [self.chain, call.index.value(), time, number].map(u64::to_le_bytes);
@@ -65,13 +65,13 @@ pub(super) struct Call {
     caller: Option<Principal>,
     feature_level: u16,
     pub(super) version: u16,
-    pub(super) kind: Kind,
+    pub(super) kind: CallKind,
     /// The database's answer, once the call is made.
     pub(super) answer: Bytes,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Kind {
+pub(super) enum CallKind {
     Command(Bytes),
     SessionEnd(LogIndex),
     Raise,
@@ -80,32 +80,34 @@ pub(super) enum Kind {
 }
 
 impl Call {
-    pub(super) fn new(context: &Context, kind: Kind) -> Call {
+    pub(super) fn new(context: &Context, kind: CallKind) -> Call {
         let Context { index, time, session, caller, feature_level, version } = *context;
         Call { index, time, session, caller, feature_level, version, kind, answer: Bytes::new() }
     }
 
     /// Makes the call, and keeps its answer.
-    pub(super) fn make(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
+    pub(super) fn execute(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
         let context = self.context();
         match &self.kind {
-            Kind::Command(command) => database.apply(&context, command).map(|answer| self.answer = answer),
-            Kind::SessionEnd(session) => database.session_ended(&context, *session),
-            Kind::Raise => database.raised(&context),
-            Kind::Timer => database.deadline_reached(&context),
-            Kind::Recovery => database.recovered(&context),
+            CallKind::Command(command) => {
+                database.apply(&context, command).map(|answer| self.answer = answer)
+            }
+            CallKind::SessionEnd(session) => database.session_ended(&context, *session),
+            CallKind::Raise => database.raised(&context),
+            CallKind::Timer => database.deadline_reached(&context),
+            CallKind::Recovery => database.recovered(&context),
         }
     }
 
     /// Makes the call on a state machine that is being imported, and returns its answer.
-    pub(super) fn make_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
+    pub(super) fn execute_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
         let context = self.context();
         match &self.kind {
-            Kind::Command(command) => return Ok(machine.try_apply(&context, command)?),
-            Kind::SessionEnd(session) => machine.session_ended(&context, *session),
-            Kind::Raise => machine.raised(&context),
-            Kind::Timer => machine.deadline_reached(&context),
-            Kind::Recovery => machine.recovered(&context),
+            CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
+            CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
+            CallKind::Raise => machine.raised(&context),
+            CallKind::Timer => machine.deadline_reached(&context),
+            CallKind::Recovery => machine.recovered(&context),
         }
         Ok(Bytes::new())
     }
@@ -117,14 +119,14 @@ impl Call {
 
     /// Returns its approximate length in a record.
     pub(super) fn length(&self) -> usize {
-        let command = if let Kind::Command(command) = &self.kind { command.len() } else { 0 };
+        let command = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
         command + self.answer.len() + 32
     }
 }
 
 /// The progress of a database. Every commit includes it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Stamp {
+pub(super) struct Header {
     /// Revision of the rows.
     pub(super) head: Revision,
     /// Number of calls before the first one in the journal.
@@ -139,11 +141,11 @@ pub(super) struct Stamp {
 pub(super) enum Phase {
     /// The rows are those of the head.
     #[default]
-    Whole,
+    Complete,
     /// The rows up to this key are there. The others are being copied from this node, or from a backup.
     Copying { after: Option<Bytes>, source: Option<NodeId> },
-    /// The stamp is corrupt.
-    Void,
+    /// The header is corrupt.
+    Corrupt,
 }
 
 /// Ties the rows to snapshots that the journal does not lead to, for a [survivor](super::survivor).
@@ -198,7 +200,7 @@ pub(super) fn seal_as(format: u8, value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Returns the format and the encoded value, unless the bytes are corrupt.
-pub(super) fn checked(bytes: &[u8]) -> Option<(u8, &[u8])> {
+pub(super) fn verify_checksum(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let (content, checksum) = bytes.split_last_chunk()?;
     let (format, value) = content.split_first()?;
     (xxh3_64(content) == u64::from_le_bytes(*checksum)).then_some((*format, value))
@@ -209,19 +211,19 @@ pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
-    let (_, value) = checked(bytes).filter(|(found, _)| *found == format)?;
+    let (_, value) = verify_checksum(bytes).filter(|(found, _)| *found == format)?;
     codec::decode_state(value).ok()
 }
 
 /// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<Record>> {
-    let is_it = |record: &Record| (record.before.calls..record.after.calls).contains(&calls);
-    Ok(view.journal(calls.saturating_add(1))?.and_then(|(_, bytes)| unseal(&bytes)).filter(is_it))
+    let contains_call = |record: &Record| (record.before.calls..record.after.calls).contains(&calls);
+    Ok(view.journal(calls.saturating_add(1))?.and_then(|(_, bytes)| unseal(&bytes)).filter(contains_call))
 }
 
 /// Returns whether the journal leads from a revision to the head, with all of its records intact.
-pub(super) fn leads_to_head(view: &dyn View, stamp: &Stamp, mut from: Revision) -> DatabaseResult<bool> {
-    while let Some(calls) = calls_after(view, stamp, from)? {
+pub(super) fn leads_to_head(view: &dyn View, header: &Header, mut from: Revision) -> DatabaseResult<bool> {
+    while let Some(calls) = calls_after(view, header, from)? {
         if calls.is_empty() {
             return Ok(true);
         }
@@ -233,14 +235,14 @@ pub(super) fn leads_to_head(view: &dyn View, stamp: &Stamp, mut from: Revision) 
 /// Returns the next calls after a revision: none at the head, and `None` if the journal does not contain that revision.
 pub(super) fn calls_after(
     view: &dyn View,
-    stamp: &Stamp,
+    header: &Header,
     from: Revision,
 ) -> DatabaseResult<Option<Vec<Call>>> {
-    if stamp.phase != Phase::Whole {
+    if header.phase != Phase::Complete {
         return Ok(None);
     }
-    if from.calls >= stamp.head.calls {
-        return Ok((from == stamp.head).then(Vec::new));
+    if from.calls >= header.head.calls {
+        return Ok((from == header.head).then(Vec::new));
     }
     let Some(Record { before, mut calls, .. }) = record_after(view, from.calls)? else {
         return Ok(None);

@@ -1,12 +1,12 @@
-//! The messages of a state transfer. A node that lacks a revision pulls it from another node, one piece at a time.
+//! The messages of a state transfer. A node that lacks a revision pulls it from another node, one chunk at a time.
 //!
 //! ```text
 //!   request: what I have ─►  source: its journal contains that    ─► the next calls
-//!                                    it does not                  ─► the first piece of a view, which it keeps
-//!                                    it has the view being copied ─► the next piece
+//!                                    it does not                  ─► the first chunk of a view, which it keeps
+//!                                    it has the view being copied ─► the next chunk
 //! ```
 //!
-//! A request says where the receiver stands, and a piece says where it continues. So lost, repeated and reordered messages do
+//! A request says where the receiver stands, and a chunk says where it continues. So lost, repeated and reordered messages do
 //! no harm, and either side can stop at any time.
 //!
 //! Release 0.1.3 knows only requests of format 1, and the variants that answer them. A request of format 2 also names the
@@ -20,13 +20,13 @@ use serde::{Deserialize, Serialize};
 use super::database::CopyMethod;
 use super::journal::{Call, Revision, seal, seal_as, unseal, unseal_as};
 
-const WITH_METHOD: u8 = 2;
+const FORMAT_WITH_METHOD: u8 = 2;
 
 /// What the receiver has.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum ReceiverState {
     Nothing,
-    Whole(Revision),
+    Complete(Revision),
     /// The rows of this revision, up to a key.
     Rows(Revision, Option<Bytes>),
     /// The beginning of the file with this ID.
@@ -34,18 +34,18 @@ pub(super) enum ReceiverState {
         id: u64,
         length: u64,
     },
-    /// No room for the state, so the source need not keep anything.
-    NoRoom,
+    /// No space for the state, so the source need not keep anything.
+    OutOfSpace,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Request {
-    pub(super) have: ReceiverState,
+    pub(super) receiver_state: ReceiverState,
     /// Number of calls in the revision that the receiver needs.
-    pub(super) needs: u64,
+    pub(super) calls_needed: u64,
     /// Lowest version whose calls it can make.
     pub(super) lowest_version: u16,
-    /// Number of bytes of the next piece that have arrived.
+    /// Number of bytes of the next chunk that have arrived.
     pub(super) offset: usize,
     /// `None` in format 1.
     #[serde(skip)]
@@ -54,11 +54,11 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
-        self.method.map_or_else(|| seal(self), |method| seal_as(WITH_METHOD, &(self, method))).into()
+        self.method.map_or_else(|| seal(self), |method| seal_as(FORMAT_WITH_METHOD, &(self, method))).into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Request> {
-        match unseal_as(WITH_METHOD, bytes) {
+        match unseal_as(FORMAT_WITH_METHOD, bytes) {
             Some((request, method)) => Some(Request { method: Some(method), ..request }),
             None => unseal(bytes),
         }
@@ -66,43 +66,43 @@ impl Request {
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Piece {
+pub(super) enum Chunk {
     /// The source has nothing to offer yet.
     Nothing,
     Calls {
         after: Revision,
         calls: Vec<Call>,
     },
-    Rows(RowsPiece),
+    Rows(RowsChunk),
     /// Rows with the version and the cluster time of their last call.
     VersionedRows {
         version: u16,
         time: Duration,
-        rows: RowsPiece,
+        rows: RowsChunk,
     },
-    File(FilePiece),
+    File(FileChunk),
 }
 
 pub(super) type Rows = Vec<(Bytes, Bytes)>;
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct RowsPiece {
-    pub(super) of: Revision,
+pub(super) struct RowsChunk {
+    pub(super) revision: Revision,
     pub(super) after: Option<Bytes>,
     pub(super) rows: Rows,
     pub(super) is_last: bool,
 }
 
-impl RowsPiece {
-    /// Returns the key after which the next piece begins.
+impl RowsChunk {
+    /// Returns the key after which the next chunk begins.
     pub(super) fn end(&self) -> Option<Bytes> {
         self.rows.last().map(|(key, _)| key).or(self.after.as_ref()).map(|key| Bytes::copy_from_slice(key))
     }
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct FilePiece {
-    pub(super) of: Revision,
+pub(super) struct FileChunk {
+    pub(super) revision: Revision,
     pub(super) version: u16,
     pub(super) file: FileId,
     pub(super) offset: u64,
@@ -114,14 +114,14 @@ pub(super) struct FilePiece {
 pub(super) struct FileId {
     pub(super) id: u64,
     pub(super) length: u64,
-    /// Length of each piece but the last.
-    pub(super) piece_bytes: u64,
+    /// Length of each chunk but the last.
+    pub(super) chunk_bytes: u64,
 }
 
-/// A part of an encoded piece. There are several only if one row or call is too large for a message.
+/// A part of an encoded chunk. There are several only if one row or call is too large for a message.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Fragment {
-    /// Checksum of the whole piece.
+    /// Checksum of the whole chunk.
     pub(super) checksum: u64,
     pub(super) offset: usize,
     pub(super) bytes: Bytes,

@@ -8,7 +8,7 @@
 //!
 //! # The idea
 //!
-//! Each commit of the database includes a *journal* record with its calls and their answers, and a *stamp* with its
+//! Each commit of the database includes a *journal* record with its calls and their answers, and a *header* with its
 //! *revision*: the number of calls so far, and a hash chain over them. A snapshot of [`Stored`] is only a revision, and the
 //! node syncs the database before it saves one. Restoring a snapshot does not touch the database:
 //!
@@ -69,7 +69,7 @@ pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Ro
 pub(crate) use self::import::IN_MEMORY;
 use self::import::TypedImporter;
 pub use self::journal::StateGap;
-use self::journal::{Call, Kind, Revision, seal, unseal};
+use self::journal::{Call, CallKind, Revision, seal, unseal};
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, Service};
 #[cfg(feature = "storage")]
@@ -91,11 +91,11 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 ///
 /// # Transfers
 ///
-/// A transfer sends one checksummed piece of 1 MiB at a time. It resumes after a lost connection, a restart of the
+/// A transfer sends one checksummed chunk of 1 MiB at a time. It resumes after a lost connection, a restart of the
 /// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
 /// request for two minutes, or cancels it as a [slow reader](Stored::journal_bytes).
 ///
-/// A copy arrives beside the database. Without room for both, the receiver deletes its old state first, or reports
+/// A copy arrives beside the database. Without space for both, the receiver deletes its old state first, or reports
 /// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not
 /// moved, and new topics do not use the node.
 pub struct Stored {
@@ -103,7 +103,7 @@ pub struct Stored {
     rules: Rules,
     authorizer: Authorizer,
     /// Whether a node has found it. Otherwise nothing would sync the database before the log is compacted.
-    is_found: AtomicBool,
+    is_found_by_node: AtomicBool,
 }
 
 impl Stored {
@@ -116,7 +116,7 @@ impl Stored {
         let rules = database.rules();
         let authorizer = database.authorizer();
         let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::open(Box::new(database))?)));
-        Ok(Stored { handle, rules, authorizer, is_found: AtomicBool::new(false) })
+        Ok(Stored { handle, rules, authorizer, is_found_by_node: AtomicBool::new(false) })
     }
 
     /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
@@ -201,7 +201,7 @@ impl Stored {
     /// Returns the log index of the last change in the database, by which you can compare the survivors of a quorum loss.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
-        self.handle.lock().stamp.head.index
+        self.handle.lock().header.head.index
     }
 
     pub(crate) fn handle(&self) -> &DatabaseHandle {
@@ -214,11 +214,11 @@ impl Stored {
     }
 
     /// Makes a call. If its method cannot return an error, the node finds that through the handle.
-    fn call(&self, context: &Context, kind: Kind) -> Result<Bytes, CallError> {
+    fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
         self.handle.with(|engine| engine.call(Call::new(context, kind)))
     }
 
-    fn prepare(&self, context: QueryContext, query: &[u8]) -> Frozen {
+    fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
         let open = |engine: &mut Engine| {
             engine.is_current().then(|| engine.reader(DatabaseReader::Query)).transpose()
         };
@@ -246,7 +246,7 @@ fn revision_in(snapshot: &[u8]) -> Option<Revision> {
 
 impl StateMachine for Stored {
     fn stored(&self) -> Option<&Stored> {
-        self.is_found.store(true, Ordering::Relaxed);
+        self.is_found_by_node.store(true, Ordering::Relaxed);
         Some(self)
     }
 
@@ -259,7 +259,7 @@ impl StateMachine for Stored {
     }
 
     fn raised(&mut self, context: &Context) {
-        let _ = self.call(context, Kind::Raise);
+        let _ = self.call(context, CallKind::Raise);
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -271,7 +271,7 @@ impl StateMachine for Stored {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.call(context, Kind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
+        self.call(context, CallKind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -279,15 +279,15 @@ impl StateMachine for Stored {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        let _ = self.call(context, Kind::Timer);
+        let _ = self.call(context, CallKind::Timer);
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        let _ = self.call(context, Kind::SessionEnd(session));
+        let _ = self.call(context, CallKind::SessionEnd(session));
     }
 
     fn recovered(&mut self, context: &Context) {
-        let _ = self.call(context, Kind::Recovery);
+        let _ = self.call(context, CallKind::Recovery);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -304,15 +304,15 @@ impl StateMachine for Stored {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        self.prepare(*context, query).write()
+        self.prepare_query(*context, query).write()
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        Some(self.prepare(*context, query))
+        Some(self.prepare_query(*context, query))
     }
 
     fn snapshot(&self) -> Bytes {
-        assert!(self.is_found.load(Ordering::Relaxed), "{NOT_FORWARDED}");
+        assert!(self.is_found_by_node.load(Ordering::Relaxed), "{NOT_FORWARDED}");
         [&MAGIC[..], &seal(&self.handle.lock().at)].concat().into()
     }
 
@@ -326,7 +326,7 @@ impl StateMachine for Stored {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        if !self.is_found.load(Ordering::Relaxed) {
+        if !self.is_found_by_node.load(Ordering::Relaxed) {
             return Err(RestoreError(NOT_FORWARDED.to_owned()));
         }
         let mut engine = self.handle.lock();

@@ -75,7 +75,7 @@ pub(super) struct Reader {
     pub(super) deadline: Deadline,
     view: Mutex<Option<Arc<OpenView>>>,
     /// Bytes that it has read, and the most that count.
-    read: AtomicU64,
+    read_bytes: AtomicU64,
     state_bytes: AtomicU64,
 }
 
@@ -93,7 +93,7 @@ impl Reader {
             time,
             deadline: Deadline::default(),
             view: Mutex::new(Some(view)),
-            read: AtomicU64::new(0),
+            read_bytes: AtomicU64::new(0),
             state_bytes: state_bytes.into(),
         }
     }
@@ -114,7 +114,7 @@ impl Reader {
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> DatabaseResult<()> {
         self.view()?.rows_as(self.version, after, &mut |key, value| {
-            self.read.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
+            self.read_bytes.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
             !self.deadline.has_passed() && visit(key, value)
         })?;
         self.view().map(drop)
@@ -129,13 +129,13 @@ impl Reader {
     pub(super) fn read_file(&self, offset: u64, length: usize) -> DatabaseResult<Bytes> {
         let mut buffer = vec![0; length];
         self.view()?.read_file(offset, &mut buffer)?;
-        self.read.fetch_max(offset + to_u64(length), Ordering::Relaxed);
+        self.read_bytes.fetch_max(offset + to_u64(length), Ordering::Relaxed);
         Ok(buffer.into())
     }
 
     /// Returns the bytes that it may retain beyond the allowance.
     pub(super) fn credit(&self) -> u64 {
-        self.read.load(Ordering::Relaxed).min(self.state_bytes.load(Ordering::Relaxed))
+        self.read_bytes.load(Ordering::Relaxed).min(self.state_bytes.load(Ordering::Relaxed))
     }
 
     fn revoke(&self) {
@@ -149,11 +149,11 @@ struct Registration {
     reader: Weak<Reader>,
     /// A read that ignores its deadline keeps the view after its reader was dropped.
     view: Weak<OpenView>,
-    /// What had been written when it began, and the room on the disk.
-    began: u64,
-    room: Option<u64>,
+    /// What had been written when it began, and the space on the disk.
+    written_before: u64,
+    usable_bytes: Option<u64>,
     /// Time of the first round of maintenance since then.
-    seen_at: Option<Instant>,
+    first_seen_at: Option<Instant>,
 }
 
 impl Registration {
@@ -167,7 +167,7 @@ impl Registration {
 pub(super) struct Readers {
     open: Vec<Registration>,
     /// Bytes of the journal records that this process has written.
-    pub(super) written: u64,
+    pub(super) written_bytes: u64,
     /// Number of readers that were dropped, and the last one that is not reported yet.
     pub(super) dropped: u64,
     pub(super) unreported: Option<DatabaseReader>,
@@ -178,7 +178,7 @@ impl Readers {
         &mut self,
         purpose: DatabaseReader,
         reader: Reader,
-        room: Option<u64>,
+        usable_bytes: Option<u64>,
     ) -> Arc<Reader> {
         let reader = Arc::new(reader);
         self.open.retain(Registration::is_open);
@@ -186,40 +186,46 @@ impl Readers {
             purpose,
             reader: Arc::downgrade(&reader),
             view: lock(&reader.view).as_ref().map(Arc::downgrade).unwrap_or_default(),
-            began: self.written,
-            room,
-            seen_at: None,
+            written_before: self.written_bytes,
+            usable_bytes,
+            first_seen_at: None,
         });
         reader
     }
 
     /// Drops the readers that retain more than their allowance. Returns whether there were any.
-    pub(super) fn enforce(&mut self, allowance: Allowance, room: Option<u64>) -> bool {
+    pub(super) fn enforce(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
         let before = self.dropped;
-        for open in core::mem::take(&mut self.open) {
-            let Some(reader) = open.reader.upgrade() else { continue };
-            let lost = open.room.zip(room).map_or(0, |(before, now)| before.saturating_sub(now));
-            let is_within = self.written - open.began <= allowance.bytes.saturating_add(reader.credit())
+        for registration in core::mem::take(&mut self.open) {
+            let Some(reader) = registration.reader.upgrade() else { continue };
+            let lost = registration
+                .usable_bytes
+                .zip(usable_bytes)
+                .map_or(0, |(before, now)| before.saturating_sub(now));
+            let is_within = self.written_bytes - registration.written_before
+                <= allowance.bytes.saturating_add(reader.credit())
                 && lost <= allowance.space;
             if !is_within && !reader.is_dropped() {
                 reader.revoke();
-                self.note_dropped(open.purpose);
+                self.record_dropped(registration.purpose);
             }
-            self.open.push(open);
+            self.open.push(registration);
         }
         self.dropped > before
     }
 
-    pub(super) fn note_dropped(&mut self, purpose: DatabaseReader) {
+    pub(super) fn record_dropped(&mut self, purpose: DatabaseReader) {
         self.dropped += 1;
         self.unreported = Some(purpose);
     }
 
     /// Lets the deadlines of the queries pass that have run for `timeout`.
     pub(super) fn expire_queries(&mut self, now: Instant, timeout: Duration) {
-        for open in self.open.iter_mut().filter(|open| open.purpose == DatabaseReader::Query) {
-            let age = now.saturating_since(*open.seen_at.get_or_insert(now));
-            if let Some(reader) = open.reader.upgrade().filter(|_| age >= timeout) {
+        for registration in
+            self.open.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
+        {
+            let age = now.saturating_since(*registration.first_seen_at.get_or_insert(now));
+            if let Some(reader) = registration.reader.upgrade().filter(|_| age >= timeout) {
                 reader.deadline.expire();
             }
         }
@@ -227,14 +233,14 @@ impl Readers {
 
     /// Takes all views away, because the database is replaced or closed.
     pub(super) fn revoke_all(&mut self) {
-        for reader in self.open.drain(..).filter_map(|open| open.reader.upgrade()) {
+        for reader in self.open.drain(..).filter_map(|registration| registration.reader.upgrade()) {
             reader.revoke();
         }
     }
 
     /// Returns the oldest reader, and the bytes that were written since it began.
     pub(super) fn oldest(&self) -> Option<(u64, DatabaseReader)> {
-        let oldest = self.open.iter().find(|open| open.is_open())?;
-        Some((self.written - oldest.began, oldest.purpose))
+        let oldest = self.open.iter().find(|registration| registration.is_open())?;
+        Some((self.written_bytes - oldest.written_before, oldest.purpose))
     }
 }

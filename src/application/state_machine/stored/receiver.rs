@@ -1,8 +1,8 @@
 //! The receiving side of a [transfer](super::messages).
 //!
 //! Calls go straight into the database, which stays whole. A copy goes into the [spool](super::spool) while there is a state to
-//! keep and room for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
-//! the room would not suffice even so, the transfer pauses and the old state stays.
+//! keep and space for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
+//! the space would not suffice even so, the transfer pauses and the old state stays.
 
 use core::time::Duration;
 
@@ -10,46 +10,52 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
-use super::engine::{Engine, OldRows, Survey, attempt};
+use super::engine::{Engine, OldRows, SizeEstimate, catch_failure};
 use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
-use super::messages::{FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
-use super::spool::{COPY, Content, Spool, Verification};
+use super::messages::{Chunk, FileChunk, Fragment, ReceiverState, Request, RowsChunk};
+use super::spool::{COPY_FILE, Spool, SpoolContent, Verification};
 use crate::base::features::COPY_METHODS;
 use crate::base::id::NodeId;
 
-/// Most ticks for which a transfer pauses for lack of room.
-const PAUSE_TICKS_MAX: u32 = 32;
+/// Most ticks for which a transfer pauses for lack of space.
+const BACKOFF_TICKS_MAX: u32 = 32;
 
 impl Engine {
-    /// Returns the request for the next piece.
+    /// Returns the request for the next chunk.
     pub(super) fn request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
-        let mut needs = self.at.calls;
-        let have = match (&self.fetch.spool, &self.stamp.phase) {
-            _ if self.fetch.pauses_for > 0 => ReceiverState::NoRoom,
-            _ if let Some(survey) = &self.fetch.survey => {
-                ReceiverState::Rows(survey.of, survey.after.clone())
+        let mut calls_needed = self.at.calls;
+        let receiver_state = match (&self.fetch.spool, &self.header.phase) {
+            _ if self.fetch.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
+            _ if let Some(estimate) = &self.fetch.estimate => {
+                ReceiverState::Rows(estimate.revision, estimate.after.clone())
             }
             (Some(spool), _) if spool.completed_for.is_some() => {
                 // The source releases its view, and keeps the calls for later.
-                needs = spool.of.calls;
-                ReceiverState::Whole(spool.of)
+                calls_needed = spool.revision.calls;
+                ReceiverState::Complete(spool.revision)
             }
             (Some(spool), _) => match &spool.content {
-                Content::Rows(after) => ReceiverState::Rows(spool.of, after.clone()),
-                Content::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
+                SpoolContent::Rows(after) => ReceiverState::Rows(spool.revision, after.clone()),
+                SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
             },
-            (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.stamp.head, after.clone()),
-            (None, Phase::Whole) if self.fetch.wants_copy => ReceiverState::Nothing,
+            (None, Phase::Copying { after, .. }) => ReceiverState::Rows(self.header.head, after.clone()),
+            (None, Phase::Complete) if self.fetch.wants_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
-            (None, Phase::Whole) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
-                ReceiverState::Whole(self.stamp.head)
+            (None, Phase::Complete) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
+                ReceiverState::Complete(self.header.head)
             }
-            (None, Phase::Whole | Phase::Void) => ReceiverState::Nothing,
+            (None, Phase::Complete | Phase::Corrupt) => ReceiverState::Nothing,
         };
         let method =
             Some(self.method).filter(|method| *method == CopyMethod::File || feature_level >= COPY_METHODS);
-        Request { have, needs, lowest_version: self.lowest_version, offset: self.fetch.partial.len(), method }
-            .encode()
+        Request {
+            receiver_state,
+            calls_needed,
+            lowest_version: self.lowest_version,
+            offset: self.fetch.partial.len(),
+            method,
+        }
+        .encode()
     }
 
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
@@ -66,36 +72,36 @@ impl Engine {
         if xxh3_64(&self.fetch.partial) != checksum {
             return Ok(!bytes.is_empty());
         }
-        let piece = core::mem::take(&mut self.fetch.partial);
-        let length = length_of(&piece);
-        match unseal(&piece) {
-            Some(Piece::Calls { after, calls }) => self.receive_calls(after, calls, length),
-            Some(Piece::Rows(rows)) => {
+        let chunk = core::mem::take(&mut self.fetch.partial);
+        let length = length_of(&chunk);
+        match unseal(&chunk) {
+            Some(Chunk::Calls { after, calls }) => self.receive_calls(after, calls, length),
+            Some(Chunk::Rows(rows)) => {
                 self.receive_rows(source, self.snapshot_version, Duration::ZERO, &rows, length)
             }
-            Some(Piece::VersionedRows { version, time, rows }) => {
+            Some(Chunk::VersionedRows { version, time, rows }) => {
                 self.receive_rows(source, version, time, &rows, length)
             }
-            Some(Piece::File(file)) if self.method == CopyMethod::File => {
+            Some(Chunk::File(file)) if self.method == CopyMethod::File => {
                 self.receive_file(Some(source), &file)
             }
-            Some(Piece::File(_) | Piece::Nothing) | None => Ok(false),
+            Some(Chunk::File(_) | Chunk::Nothing) | None => Ok(false),
         }
     }
 
     /// Makes the calls up to the node's revision. Later ones come through the log.
     fn receive_calls(&mut self, after: Revision, calls: Vec<Call>, length: u64) -> DatabaseResult<bool> {
-        if (&self.stamp.phase, self.stamp.head) != (&Phase::Whole, after) {
+        if (&self.header.phase, self.header.head) != (&Phase::Complete, after) {
             return Ok(false);
         }
-        if !self.has_room(length, self.space.reusable) {
+        if !self.check_space(length, self.space.reusable) {
             // Later calls may delete what these write.
             self.fetch.wants_copy = true;
             return Ok(false);
         }
         for call in calls.into_iter().take(usize::try_from(self.at.calls.saturating_sub(after.calls))?) {
             self.append(call)?;
-            let is_synced = self.space.unsynced == 0;
+            let is_synced = self.space.unsynced_bytes == 0;
             if is_synced && self.space.shortfall(0, self.space.reusable).is_some() {
                 break;
             }
@@ -105,7 +111,7 @@ impl Engine {
         if !self.is_trusted && self.version.is_some() {
             self.write_anchor()?;
         }
-        Ok(self.stamp.head != after)
+        Ok(self.header.head != after)
     }
 
     fn receive_rows(
@@ -113,53 +119,65 @@ impl Engine {
         source: NodeId,
         version: u16,
         time: Duration,
-        piece: &RowsPiece,
+        chunk: &RowsChunk,
         length: u64,
     ) -> DatabaseResult<bool> {
-        if piece.after.is_none() {
-            self.fetch.survey = None;
+        if chunk.after.is_none() {
+            self.fetch.estimate = None;
             self.discard_spool()?;
-            let has_state = self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0;
-            if let Some(directory) =
-                self.space.directory.as_deref().filter(|_| has_state && self.fetch.in_place != Some(piece.of))
+            let has_state = self.header.phase == Phase::Complete && self.header.head.calls > 0;
+            if let Some(directory) = self
+                .space
+                .directory
+                .as_deref()
+                .filter(|_| has_state && self.fetch.in_place != Some(chunk.revision))
             {
-                let mut spool =
-                    Spool::create(directory, piece.of, version, Some(source), Content::Rows(None))?;
+                let mut spool = Spool::create(
+                    directory,
+                    chunk.revision,
+                    version,
+                    Some(source),
+                    SpoolContent::Rows(None),
+                )?;
                 spool.time = time;
                 self.fetch.spool = Some(spool);
             }
         }
-        if let Some(survey) = self.fetch.survey.take_if(|it| it.of == piece.of && it.after == piece.after) {
-            let old_rows = self.measure_old_rows(survey.old_rows, length);
-            return self.survey(survey.bytes + length, old_rows, piece);
+        if let Some(estimate) = self
+            .fetch
+            .estimate
+            .take_if(|estimate| estimate.revision == chunk.revision && estimate.after == chunk.after)
+        {
+            let old_rows = self.measure_old_rows(estimate.old_rows, length);
+            return self.estimate_size(estimate.bytes + length, old_rows, chunk);
         }
         let Some(spool) = &mut self.fetch.spool else {
-            // The first piece releases the space of the old rows.
-            let fits = piece.after.is_none() || self.has_room(length, self.space.reusable);
-            return Ok(fits && self.store_rows(Some(source), version, time, piece)?);
+            // The first chunk releases the space of the old rows.
+            let fits = chunk.after.is_none() || self.check_space(length, self.space.reusable);
+            return Ok(fits && self.store_rows(Some(source), version, time, chunk)?);
         };
-        if spool.of != piece.of || spool.content != Content::Rows(piece.after.clone()) {
+        if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after.clone()) {
             return Ok(false);
         }
-        // The database needs room to grow by the same rows.
+        // The database needs space to grow by the same rows.
         let bytes = spool.end.offset + length;
         if !self.space.can_spare(bytes) {
             self.discard_spool()?;
             let old_rows = self.measure_old_rows(OldRows::default(), length);
-            return self.survey(bytes, old_rows, piece);
+            return self.estimate_size(bytes, old_rows, chunk);
         }
-        if bytes >= self.fetch.stopped_at || piece.is_last {
+        if bytes >= self.fetch.stopped_at_bytes || chunk.is_last {
             self.fetch.missing_bytes = None;
         }
-        spool.append_rows(self.space.directory()?, piece)?;
-        spool.completed_for = piece.is_last.then_some(self.at);
+        spool.append_rows(self.space.directory()?, chunk)?;
+        spool.completed_for = chunk.is_last.then_some(self.at);
         spool.save(self.space.directory()?)?;
         Ok(true)
     }
 
-    /// Measures the next rows of the database, up to twice the `length` of a piece.
+    /// Measures the next rows of the database, up to twice the `length` of a chunk.
     ///
-    /// The size in the stamp can be far too low, because a short command can write large rows. The pieces in the spool have
+    /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
     /// fitted without the space of the old rows, so the measurement only has to stay ahead of the later ones.
     fn measure_old_rows(&mut self, measured: OldRows, length: u64) -> OldRows {
         if measured.has_ended {
@@ -170,8 +188,8 @@ impl Engine {
         let mut bytes = measured.bytes;
         let mut after = None;
         // An unreadable row only ends the measurement, because the copy is about to replace it.
-        let _ = attempt(|| {
-            self.committed()?.rows_as(version, measured.after.as_deref(), &mut |key, value| {
+        let _ = catch_failure(|| {
+            self.committed_view()?.rows_as(version, measured.after.as_deref(), &mut |key, value| {
                 bytes += length_of(key) + length_of(value);
                 if bytes >= limit {
                     after = Some(Bytes::copy_from_slice(key));
@@ -182,26 +200,31 @@ impl Engine {
         OldRows { bytes, after, has_ended: bytes < limit }
     }
 
-    /// Counts a piece of rows, which have `bytes` so far. Returns whether they fit in place of the database.
-    fn survey(&mut self, bytes: u64, old_rows: OldRows, piece: &RowsPiece) -> DatabaseResult<bool> {
-        let size = self.stamp.size.max(old_rows.bytes);
+    /// Counts a chunk of rows, which have `bytes` so far. Returns whether they fit in place of the database.
+    fn estimate_size(&mut self, bytes: u64, old_rows: OldRows, chunk: &RowsChunk) -> DatabaseResult<bool> {
+        let size = self.header.size.max(old_rows.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
         let needed = bytes + bytes.saturating_sub(size);
-        // `tidy` measures the unused pages only on a tight disk, but a large copy can need them on any.
-        let needs_pages = self.space.shortfall(needed, size + self.stamp.journal_bytes).is_some();
+        // `clean_up` measures the unused pages only on a tight disk, but a large copy can need them on any.
+        let needs_pages = self.space.shortfall(needed, size + self.header.journal_bytes).is_some();
         if needs_pages && self.space.reusable == 0 {
             self.measure_reusable()?;
         }
-        let earlier = self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at && !piece.is_last);
-        let fits = self.has_room(needed, size + self.stamp.journal_bytes + self.space.reusable);
+        let earlier_shortage =
+            self.fetch.missing_bytes.filter(|_| bytes < self.fetch.stopped_at_bytes && !chunk.is_last);
+        let fits = self.check_space(needed, size + self.header.journal_bytes + self.space.reusable);
         if fits {
-            self.fetch.missing_bytes = earlier;
+            self.fetch.missing_bytes = earlier_shortage;
         } else {
-            self.fetch.stopped_at = bytes;
+            self.fetch.stopped_at_bytes = bytes;
         }
-        self.fetch.in_place = (fits && piece.is_last).then_some(piece.of);
-        self.fetch.survey =
-            (fits && !piece.is_last).then(|| Survey { of: piece.of, after: piece.end(), bytes, old_rows });
+        self.fetch.in_place = (fits && chunk.is_last).then_some(chunk.revision);
+        self.fetch.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
+            revision: chunk.revision,
+            after: chunk.end(),
+            bytes,
+            old_rows,
+        });
         Ok(fits)
     }
 
@@ -211,60 +234,66 @@ impl Engine {
         source: Option<NodeId>,
         version: u16,
         time: Duration,
-        piece: &RowsPiece,
+        chunk: &RowsChunk,
     ) -> DatabaseResult<bool> {
-        let has_reached = matches!(&self.stamp.phase, Phase::Copying { after, .. } if *after == piece.after);
-        if piece.after.is_none() {
+        let has_reached = matches!(&self.header.phase, Phase::Copying { after, .. } if *after == chunk.after);
+        if chunk.after.is_none() {
             self.fetch.wants_copy = false;
-            self.begin_copy(piece.of, version, time, source)?;
+            self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
-        } else if self.stamp.head != piece.of || !has_reached {
+        } else if self.header.head != chunk.revision || !has_reached {
             return Ok(false);
         }
         // The anchor, which has the version after a restart, may be corrupt.
         self.version.get_or_insert(version);
-        let phase = if piece.is_last { Phase::Whole } else { Phase::Copying { after: piece.end(), source } };
-        self.add_rows(&piece.rows, phase)?;
+        let phase =
+            if chunk.is_last { Phase::Complete } else { Phase::Copying { after: chunk.end(), source } };
+        self.add_rows(&chunk.rows, phase)?;
         // A survivor can continue with a whole copy, even if the snapshot for it never arrives.
-        self.commit(piece.is_last)?;
+        self.commit(chunk.is_last)?;
         Ok(true)
     }
 
-    /// Adds a piece of the engine's file to the spool, if it begins a copy or continues the present one.
-    pub(super) fn receive_file(&mut self, source: Option<NodeId>, piece: &FilePiece) -> DatabaseResult<bool> {
-        let content = Content::File(piece.file);
-        if piece.offset == 0 {
+    /// Adds a chunk of the engine's file to the spool, if it begins a copy or continues the present one.
+    pub(super) fn receive_file(&mut self, source: Option<NodeId>, chunk: &FileChunk) -> DatabaseResult<bool> {
+        let content = SpoolContent::File(chunk.file);
+        if chunk.offset == 0 {
             self.discard_spool()?;
-            if self.space.shortfall(piece.file.length, 0).is_some() {
+            if self.space.shortfall(chunk.file.length, 0).is_some() {
                 // The database may yet refuse a backup, and no node could then supply the old state.
                 let own_length = if source.is_some() { self.view()?.file_length()? } else { 0 };
-                if !self.has_room(piece.file.length, own_length) || !self.empty_file()? {
+                if !self.check_space(chunk.file.length, own_length) || !self.empty_file()? {
                     return Ok(false);
                 }
             }
-            let spool =
-                Spool::create(self.space.directory()?, piece.of, piece.version, source, content.clone())?;
+            let spool = Spool::create(
+                self.space.directory()?,
+                chunk.revision,
+                chunk.version,
+                source,
+                content.clone(),
+            )?;
             self.fetch.spool = Some(spool);
         }
-        if !self.has_room(length_of(&piece.bytes), 0) {
+        if !self.check_space(length_of(&chunk.bytes), 0) {
             return self.discard_spool().map(|()| false);
         }
-        let continues = |spool: &&mut Spool| spool.content == content && spool.end.offset == piece.offset;
-        let Some(spool) = self.fetch.spool.as_mut().filter(continues) else { return Ok(false) };
-        spool.append(self.space.directory()?, &piece.bytes)?;
-        spool.completed_for = (spool.end.offset >= piece.file.length).then_some(self.at);
+        let is_next = |spool: &&mut Spool| spool.content == content && spool.end.offset == chunk.offset;
+        let Some(spool) = self.fetch.spool.as_mut().filter(is_next) else { return Ok(false) };
+        spool.append(self.space.directory()?, &chunk.bytes)?;
+        spool.completed_for = (spool.end.offset >= chunk.file.length).then_some(self.at);
         spool.save(self.space.directory()?)?;
         Ok(true)
     }
 
     /// Checks that `bytes` more fit if `freed` are released. Otherwise pauses the transfer, each time for longer.
-    fn has_room(&mut self, bytes: u64, freed: u64) -> bool {
+    fn check_space(&mut self, bytes: u64, freed: u64) -> bool {
         self.space.measure();
         self.fetch.missing_bytes = self.space.shortfall(bytes, freed);
         if self.fetch.missing_bytes.is_some() {
             self.fetch.wants_copy = false;
-            self.fetch.last_pause = (2 * self.fetch.last_pause).clamp(2, PAUSE_TICKS_MAX);
-            self.fetch.pauses_for = self.fetch.last_pause;
+            self.fetch.backoff_ticks = (2 * self.fetch.backoff_ticks).clamp(2, BACKOFF_TICKS_MAX);
+            self.fetch.backoff_ticks_left = self.fetch.backoff_ticks;
         }
         self.fetch.missing_bytes.is_none()
     }
@@ -274,29 +303,29 @@ impl Engine {
         self.fetch.spool.as_ref().is_some_and(|spool| spool.completed_for.is_some())
     }
 
-    /// Verifies or installs the next piece of a complete spool. Returns `false` if there is none, or if a reader is in the way.
-    pub(super) fn install_piece(&mut self) -> DatabaseResult<bool> {
+    /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
+    pub(super) fn install_chunk(&mut self) -> DatabaseResult<bool> {
         let Some(spool) = self.fetch.spool.as_mut().filter(|spool| spool.completed_for.is_some()) else {
             return Ok(false);
         };
         let directory = self.space.directory()?;
-        let Spool { of, version, time, source, .. } = *spool;
+        let Spool { revision, version, time, source, .. } = *spool;
         match (spool.verify(directory)?, &spool.content) {
             (Verification::Unfinished, _) => return Ok(true),
             (Verification::Damaged, _) => {}
-            (Verification::Intact, Content::File(_)) => {
-                if !self.install_file(of)? {
+            (Verification::Intact, SpoolContent::File(_)) => {
+                if !self.install_file(revision)? {
                     return Ok(false);
                 }
                 self.version = Some(version);
                 self.write_anchor()?;
             }
-            (Verification::Intact, Content::Rows(_)) => {
-                // Without room, the spool is deleted, and the rest comes from the source.
-                if let Some(piece) = spool.take_rows(directory)?
+            (Verification::Intact, SpoolContent::Rows(_)) => {
+                // Without space, the spool is deleted, and the rest comes from the source.
+                if let Some(chunk) = spool.take_rows(directory)?
                     && self.space.shortfall(0, self.space.reusable).is_none()
-                    && self.store_rows(source, version, time, &piece)?
-                    && !piece.is_last
+                    && self.store_rows(source, version, time, &chunk)?
+                    && !chunk.is_last
                 {
                     return Ok(true);
                 }
@@ -309,7 +338,7 @@ impl Engine {
 
     /// Replaces the database by a new one. Returns `false` if a reader is in the way.
     pub(super) fn empty_file(&mut self) -> DatabaseResult<bool> {
-        self.space.directory()?.create(COPY)?;
+        self.space.directory()?.create(COPY_FILE)?;
         self.install_file(Revision::default())
     }
 
@@ -320,10 +349,10 @@ impl Engine {
         }
         let directory = self.space.directory()?;
         let database = self.database.as_mut().ok_or("it is closed")?;
-        database.install_file(&ReceivedFile::new(COPY, &|to| directory.rename(COPY, to)))?;
+        database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
         self.fetch.wants_copy = false;
         self.load()?;
-        if (self.stamp.head, &self.stamp.phase) != (expected, &Phase::Whole) {
+        if (self.header.head, &self.header.phase) != (expected, &Phase::Complete) {
             return Err(
                 "`install_file` has not opened the received file; is it in `Stored::directory`?".into()
             );
@@ -333,19 +362,20 @@ impl Engine {
 
     /// Continues with the spool of an earlier process, or deletes it.
     pub(super) fn resume_spool(&mut self) -> DatabaseResult<()> {
-        let Some(directory) = self.space.directory.as_deref().filter(|_| !self.has_resumed) else {
+        let Some(directory) = self.space.directory.as_deref().filter(|_| !self.has_loaded_spool) else {
             return Ok(());
         };
-        self.has_resumed = true;
+        self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
-        let is_ours = spool.completed_for.is_none_or(|snapshot| snapshot == self.at || self.is_anchored());
+        let is_for_this_history =
+            spool.completed_for.is_none_or(|snapshot| snapshot == self.at || self.is_anchored());
         // The earlier process may have had another copy method.
-        let can_install = self.method == CopyMethod::File || matches!(spool.content, Content::Rows(_));
-        if can_install && is_ours && spool.exists(directory)? {
+        let can_install = self.method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
+        if can_install && is_for_this_history && spool.exists(directory)? {
             self.fetch.spool = Some(spool);
             return Ok(());
         }
-        if spool.completed_for == Some(self.at) && spool.of == self.stamp.head {
+        if spool.completed_for == Some(self.at) && spool.revision == self.header.head {
             // The process ended right after it had installed the file.
             self.version = Some(spool.version);
             self.write_anchor()?;

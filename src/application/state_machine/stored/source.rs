@@ -1,4 +1,4 @@
-//! The sending side of a [transfer](super::messages). It plans a piece under the engine's lock, and reads it without.
+//! The sending side of a [transfer](super::messages). It plans a chunk under the engine's lock, and reads it without.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, View};
 use super::engine::{Engine, Receiver, SentCopy};
-use super::journal::{self, Call, Revision, Stamp, length_of, seal};
-use super::messages::{FileId, FilePiece, Fragment, Piece, ReceiverState, Request, Rows, RowsPiece};
+use super::journal::{self, Call, Header, Revision, length_of, seal};
+use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, Rows, RowsChunk};
 use super::readers::{DatabaseReader, OpenView, Reader};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
@@ -20,7 +20,7 @@ const FILE_UNIT_BYTES: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Service {
     pub(crate) to: NodeId,
-    /// Approximate size of a piece, in bytes.
+    /// Approximate size of a chunk, in bytes.
     pub(crate) bytes: usize,
     /// Whether a state that is ahead of this one is replaced.
     pub(crate) is_latest: bool,
@@ -33,7 +33,7 @@ pub(super) enum ReadPlan {
     Nothing,
     Calls {
         view: Arc<OpenView>,
-        stamp: Stamp,
+        header: Header,
         after: Revision,
     },
     Rows {
@@ -44,7 +44,7 @@ pub(super) enum ReadPlan {
         copy: SentCopy,
         offset: u64,
     },
-    /// The piece was read for an earlier fragment.
+    /// The chunk was read for an earlier fragment.
     Encoded(Fragment),
 }
 
@@ -52,13 +52,15 @@ impl Engine {
     /// Decides what a node gets, and keeps that for it. There must be no open transaction.
     pub(super) fn plan(&mut self, service: Service, request: &Request) -> DatabaseResult<ReadPlan> {
         let earlier = self.receivers.remove(&service.to).unwrap_or_default();
-        if !self.is_usable || request.have == ReceiverState::NoRoom {
+        if !self.is_usable || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
-        let mut receiver = Receiver { idle: 0, is_waiting: true, ..earlier };
-        receiver.encoded.take_if(|(have, _)| *have != request.have || request.offset == 0);
+        let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..earlier };
+        receiver
+            .encoded
+            .take_if(|(receiver_state, _)| *receiver_state != request.receiver_state || request.offset == 0);
         let plan = match &receiver.encoded {
-            Some((_, piece)) => ReadPlan::Encoded(piece.clone()),
+            Some((_, chunk)) => ReadPlan::Encoded(chunk.clone()),
             None => self.plan_next(&mut receiver, service, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
@@ -73,29 +75,30 @@ impl Engine {
         service: Service,
         request: &Request,
     ) -> DatabaseResult<ReadPlan> {
-        let head = self.stamp.head;
-        if let ReceiverState::Whole(after) = request.have {
+        let head = self.header.head;
+        if let ReceiverState::Complete(after) = request.receiver_state {
             if let Some(finished) = receiver.copy.take_if(|copy| copy.reader.revision == after) {
                 receiver.credit = finished.reader.credit();
             }
-            let view = self.committed()?;
+            let view = self.committed_view()?;
             let is_supported =
                 |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
-            if journal::calls_after(&**view, &self.stamp, after)?.is_some_and(is_supported) {
+            if journal::calls_after(&**view, &self.header, after)?.is_some_and(is_supported) {
                 receiver.calls = after.calls;
                 receiver.copy = None;
-                receiver.is_waiting = after.calls < request.needs;
-                return Ok(ReadPlan::Calls { view, stamp: self.stamp.clone(), after });
+                receiver.is_waiting = after.calls < request.calls_needed;
+                return Ok(ReadPlan::Calls { view, header: self.header.clone(), after });
             }
             if after.calls > head.calls && !service.is_latest {
                 return Ok(ReadPlan::Nothing);
             }
         }
         // Equal revisions have equal rows, so this node can continue a copy that another one has begun.
-        let continues_head = matches!(request.have, ReceiverState::Rows(of, _) if of == head);
+        let continues_head =
+            matches!(request.receiver_state, ReceiverState::Rows(revision, _) if revision == head);
         let copy = match receiver.copy.take().filter(|copy| !continues_head || copy.reader.revision == head) {
             Some(copy) => copy,
-            None if self.rests_for > 0 || (head.calls < request.needs && !continues_head) => {
+            None if self.cooldown_ticks > 0 || (head.calls < request.calls_needed && !continues_head) => {
                 return Ok(ReadPlan::Nothing);
             }
             None => {
@@ -105,23 +108,23 @@ impl Engine {
         receiver.calls = copy.reader.revision.calls;
         receiver.copy = Some(copy.clone());
         let sends_file = self.method == CopyMethod::File && request.method == Some(CopyMethod::File);
-        Ok(match request.have.clone() {
+        Ok(match request.receiver_state.clone() {
             ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
             _ if sends_file => ReadPlan::File { copy, offset: 0 },
-            ReceiverState::Rows(of, after) if of == copy.reader.revision => {
+            ReceiverState::Rows(revision, after) if revision == copy.reader.revision => {
                 ReadPlan::Rows { reader: copy.reader, after }
             }
             ReceiverState::Nothing
-            | ReceiverState::Whole(_)
+            | ReceiverState::Complete(_)
             | ReceiverState::Rows(..)
             | ReceiverState::File { .. }
-            | ReceiverState::NoRoom => ReadPlan::Rows { reader: copy.reader, after: None },
+            | ReceiverState::OutOfSpace => ReadPlan::Rows { reader: copy.reader, after: None },
         })
     }
 }
 
 impl ReadPlan {
-    /// Returns the most bytes that one message carries, for pieces of about `bytes` bytes.
+    /// Returns the most bytes that one message carries, for chunks of about `bytes` bytes.
     pub(super) fn message_bytes(&self, bytes: usize) -> usize {
         2 * if matches!(self, ReadPlan::File { .. }) {
             bytes.next_multiple_of(FILE_UNIT_BYTES)
@@ -130,27 +133,28 @@ impl ReadPlan {
         }
     }
 
-    /// Reads a piece of about `bytes` bytes, and returns it as one fragment.
+    /// Reads a chunk of about `bytes` bytes, and returns it as one fragment.
     pub(super) fn read(self, request: &Request, bytes: usize) -> DatabaseResult<Fragment> {
-        let piece = match self {
-            ReadPlan::Encoded(piece) => return Ok(piece),
-            ReadPlan::Nothing => Piece::Nothing,
-            ReadPlan::Calls { view, stamp, after } => {
-                Piece::Calls { after, calls: read_calls(&**view, &stamp, after, request.needs, bytes)? }
-            }
+        let chunk = match self {
+            ReadPlan::Encoded(chunk) => return Ok(chunk),
+            ReadPlan::Nothing => Chunk::Nothing,
+            ReadPlan::Calls { view, header, after } => Chunk::Calls {
+                after,
+                calls: read_calls(&**view, &header, after, request.calls_needed, bytes)?,
+            },
             ReadPlan::Rows { reader, after } => match read_rows(&reader, after, bytes) {
-                _ if reader.is_dropped() => Piece::Nothing,
+                _ if reader.is_dropped() => Chunk::Nothing,
                 rows if request.method.is_some() => {
-                    Piece::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
+                    Chunk::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
                 }
-                rows => Piece::Rows(rows?),
+                rows => Chunk::Rows(rows?),
             },
             ReadPlan::File { copy, offset } => match read_file(&copy.reader, copy.id, offset, bytes) {
-                _ if copy.reader.is_dropped() => Piece::Nothing,
-                file => Piece::File(file?),
+                _ if copy.reader.is_dropped() => Chunk::Nothing,
+                file => Chunk::File(file?),
             },
         };
-        let bytes = Bytes::from(seal(&piece));
+        let bytes = Bytes::from(seal(&chunk));
         Ok(Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes })
     }
 }
@@ -158,14 +162,14 @@ impl ReadPlan {
 /// Reads about `bytes` bytes of the calls between two revisions, without their answers.
 fn read_calls(
     view: &dyn View,
-    stamp: &Stamp,
+    header: &Header,
     mut reached: Revision,
     until: u64,
     bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
     let mut calls = Vec::new();
     let mut length = 0;
-    while let Some(next) = journal::calls_after(view, stamp, reached)?.filter(|next| !next.is_empty()) {
+    while let Some(next) = journal::calls_after(view, header, reached)?.filter(|next| !next.is_empty()) {
         for mut call in next {
             if reached.calls >= until || length >= bytes {
                 return Ok(calls);
@@ -180,7 +184,7 @@ fn read_calls(
 }
 
 /// Reads about `bytes` bytes of rows after a key.
-pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> DatabaseResult<RowsPiece> {
+pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> DatabaseResult<RowsChunk> {
     let mut rows = Rows::new();
     let mut length = 0;
     let mut is_last = true;
@@ -192,16 +196,16 @@ pub(super) fn read_rows(reader: &Reader, after: Option<Bytes>, bytes: usize) -> 
         }
         is_last
     })?;
-    Ok(RowsPiece { of: reader.revision, after, rows, is_last })
+    Ok(RowsChunk { revision: reader.revision, after, rows, is_last })
 }
 
 /// Reads about `bytes` bytes of the engine's file.
-pub(super) fn read_file(reader: &Reader, id: u64, offset: u64, bytes: usize) -> DatabaseResult<FilePiece> {
-    let piece_bytes = to_u64(bytes.next_multiple_of(FILE_UNIT_BYTES));
-    let file = FileId { id, length: reader.file_length()?, piece_bytes };
+pub(super) fn read_file(reader: &Reader, id: u64, offset: u64, bytes: usize) -> DatabaseResult<FileChunk> {
+    let chunk_bytes = to_u64(bytes.next_multiple_of(FILE_UNIT_BYTES));
+    let file = FileId { id, length: reader.file_length()?, chunk_bytes };
     let rest = file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
-    let bytes = reader.read_file(offset, to_usize(rest.min(piece_bytes)))?;
-    Ok(FilePiece { of: reader.revision, version: reader.version, file, offset, bytes })
+    let bytes = reader.read_file(offset, to_usize(rest.min(chunk_bytes)))?;
+    Ok(FileChunk { revision: reader.revision, version: reader.version, file, offset, bytes })
 }
 
 /// The hash of all rows, and their size in bytes.

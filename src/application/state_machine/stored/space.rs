@@ -27,7 +27,7 @@ const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 pub(crate) const BALLAST: &str = "state.reserve";
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which there is a ballast, in reserves.
-const BALLAST_BELOW: u64 = 256;
+const BALLAST_THRESHOLD: u64 = 256;
 /// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
 const HELD_BACK_MAX: u64 = 16;
 /// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining ration, in reserves.
@@ -49,7 +49,7 @@ pub(super) struct Space {
     /// Unused bytes inside the database's files. They are measured only while space is short.
     pub(super) reusable: u64,
     /// Space that the commits since the last sync may yet take.
-    pub(super) unsynced: u64,
+    pub(super) unsynced_bytes: u64,
     pub(super) is_full: bool,
     ration: Ration,
     /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
@@ -64,7 +64,7 @@ impl Space {
             reserve: RESERVE_BYTES,
             free: None,
             reusable: 0,
-            unsynced: 0,
+            unsynced_bytes: 0,
             is_full: false,
             ration: Ration::default(),
             uncharged: 0,
@@ -84,13 +84,14 @@ impl Space {
     }
 
     /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
-    pub(super) fn room(&self) -> Option<u64> {
+    pub(super) fn usable_bytes(&self) -> Option<u64> {
         self.free.map(|free| if free < self.reserve / 4 { free } else { free.saturating_add(self.reusable) })
     }
 
-    pub(super) fn note_write(&mut self, length: usize) {
-        let most = self.reserve.saturating_mul(HELD_BACK_MAX);
-        self.unsynced = self.unsynced.saturating_add(disk_cost(length, self.reserve)).min(most);
+    pub(super) fn record_write(&mut self, length: usize) {
+        let unsynced_bytes_max = self.reserve.saturating_mul(HELD_BACK_MAX);
+        self.unsynced_bytes =
+            self.unsynced_bytes.saturating_add(disk_cost(length, self.reserve)).min(unsynced_bytes_max);
         if self.is_full {
             self.uncharged =
                 self.uncharged.saturating_add(disk_cost(length, self.reserve)).min(self.reserve / 4);
@@ -99,27 +100,30 @@ impl Space {
 
     /// Returns whether the disk may fill unnoticed, because an engine can keep pages in memory until a sync.
     pub(super) fn needs_sync(&self) -> bool {
-        self.unsynced >= self.reserve / 8 && self.is_short(self.unsynced.saturating_mul(2))
+        self.unsynced_bytes >= self.reserve / 8 && self.is_low_after(self.unsynced_bytes.saturating_mul(2))
     }
 
     /// Returns whether the journal must shrink.
-    pub(super) fn is_tight(&self) -> bool {
-        self.room().is_some_and(|room| room / 3 < self.reserve)
+    pub(super) fn must_trim_journal(&self) -> bool {
+        self.usable_bytes().is_some_and(|usable_bytes| usable_bytes / 3 < self.reserve)
     }
 
     /// Returns whether less than two reserves are left, once the database has taken `more` bytes.
-    pub(super) fn is_short(&self, more: u64) -> bool {
-        self.room().is_some_and(|room| room.saturating_sub(more) / 2 < self.reserve)
+    pub(super) fn is_low_after(&self, more: u64) -> bool {
+        self.usable_bytes().is_some_and(|usable_bytes| usable_bytes.saturating_sub(more) / 2 < self.reserve)
     }
 
     /// Returns the space that the disk may have lost since a reader began.
     ///
     /// An engine with a write-ahead log needs as much again for the checkpoint that the reader has held back.
-    /// No reader may take the last quarter of the reserve, without which released pages do not count as room.
-    pub(super) fn for_reader(&self) -> u64 {
-        let Some(room) = self.room() else { return u64::MAX };
+    /// No reader may take the last quarter of the reserve, without which released pages do not count as space.
+    pub(super) fn reader_allowance(&self) -> u64 {
+        let Some(usable_bytes) = self.usable_bytes() else { return u64::MAX };
         let quarter = self.reserve / 4;
-        room.saturating_sub(self.reserve.saturating_mul(2)).max(quarter).min(room.saturating_sub(quarter))
+        usable_bytes
+            .saturating_sub(self.reserve.saturating_mul(2))
+            .max(quarter)
+            .min(usable_bytes.saturating_sub(quarter))
     }
 
     /// Returns whether the node's own files may take `bytes` more.
@@ -133,8 +137,8 @@ impl Space {
         needed.checked_sub(self.free?.saturating_add(freed)).filter(|missing| *missing > 0)
     }
 
-    /// Decides whether the disk is full. Leaving that state takes a little more room, so that it does not flap.
-    pub(super) fn review(&mut self) -> bool {
+    /// Decides whether the disk is full. Leaving that state takes a little more space, so that it does not flap.
+    pub(super) fn update_is_full(&mut self) -> bool {
         self.is_full =
             self.free.is_some() && self.headroom() <= if self.is_full { self.reserve / 8 } else { 0 };
         if !self.is_full {
@@ -146,7 +150,7 @@ impl Space {
     }
 
     fn update_ration(&mut self) {
-        let left = self.room().unwrap_or_default().saturating_sub(self.reserve / 8);
+        let left = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
         let taken = self.ration.left.saturating_sub(left).min(self.uncharged);
         let freed = left.saturating_sub(self.ration.left);
         self.uncharged -= taken;
@@ -156,10 +160,10 @@ impl Space {
     /// Returns the length of the longest command that the disk accepts, if it is full.
     ///
     /// A restart renews the ration. A nearly full disk therefore has a second limit that depends only on the free space, so
-    /// that inserts leave room for shorter deletions however often the node restarts.
+    /// that inserts leave space for shorter deletions however often the node restarts.
     pub(super) fn command_limit(&self) -> Option<u64> {
         let mut limit = self.ration.command_limit();
-        if self.room()? < self.reserve / 16 * 7 {
+        if self.usable_bytes()? < self.reserve / 16 * 7 {
             limit = limit.min(self.ration.left.saturating_mul(LENGTH_PER_RESERVE) / self.reserve);
         }
         self.is_full.then_some(limit)
@@ -167,11 +171,12 @@ impl Space {
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
     pub(super) fn window(&self) -> Option<u64> {
-        self.free.map(|_| (self.headroom().saturating_sub(self.unsynced) / 2).max(self.reserve / 16).max(1))
+        self.free
+            .map(|_| (self.headroom().saturating_sub(self.unsynced_bytes) / 2).max(self.reserve / 16).max(1))
     }
 
     fn headroom(&self) -> u64 {
-        self.room().unwrap_or_default().saturating_sub(self.reserve)
+        self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve)
     }
 
     /// Deletes the ballast if the space is needed. Returns whether it is.
@@ -186,9 +191,9 @@ impl Space {
         is_needed
     }
 
-    /// Writes the next part of the ballast, if the disk may fill but still has room.
+    /// Writes the next part of the ballast, if the disk may fill but still has space.
     pub(super) fn grow_ballast(&self) -> io::Result<()> {
-        if self.free.is_none_or(|free| free / BALLAST_BELOW > self.reserve)
+        if self.free.is_none_or(|free| free / BALLAST_THRESHOLD > self.reserve)
             || !self.can_spare(self.reserve / 2)
         {
             return Ok(());

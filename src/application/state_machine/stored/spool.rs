@@ -1,7 +1,7 @@
 //! The spool: a copy that arrives in a file beside the database, so that the old state stays whole meanwhile.
 //!
 //! ```text
-//!   state.copy       the engine's own file, or pieces of rows, each after its length in 8 bytes
+//!   state.copy       the engine's own file, or chunks of rows, each after its length in 8 bytes
 //!   state.progress   what the file is a copy of, and how much of it is durable
 //! ```
 //!
@@ -16,26 +16,26 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::Directory;
 use super::journal::{Revision, length_of, seal, unseal};
-use super::messages::{FileId, RowsPiece};
+use super::messages::{FileId, RowsChunk};
 use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
 
-pub(super) const COPY: &str = "state.copy";
-const PROGRESS: &str = "state.progress";
-const NEXT_PROGRESS: &str = "state.progress.new";
+pub(super) const COPY_FILE: &str = "state.copy";
+const PROGRESS_FILE: &str = "state.progress";
+const NEXT_PROGRESS_FILE: &str = "state.progress.new";
 /// Bytes after which the progress is saved. A restart fetches at most so many again.
 const UNSAVED_BYTES: usize = 16 * 1024 * 1024;
 const LENGTH_BYTES: usize = 8;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(super) enum Content {
+pub(super) enum SpoolContent {
     /// The rows up to this key.
     Rows(Option<Bytes>),
     File(FileId),
 }
 
-/// A position in the file, with a hash chain over the pieces before it.
+/// A position in the file, with a hash chain over the chunks before it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Cursor {
     pub(super) offset: u64,
@@ -43,9 +43,9 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    fn pass(&mut self, piece: &[u8]) {
-        self.offset += length_of(piece);
-        self.checksum = xxh3_64_with_seed(piece, self.checksum);
+    fn advance(&mut self, chunk: &[u8]) {
+        self.offset += length_of(chunk);
+        self.checksum = xxh3_64_with_seed(chunk, self.checksum);
     }
 }
 
@@ -58,12 +58,12 @@ pub(super) enum Verification {
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Spool {
-    pub(super) of: Revision,
+    pub(super) revision: Revision,
     pub(super) version: u16,
     /// Cluster time of a copy of rows. A file has its own in its journal.
     pub(super) time: Duration,
     pub(super) source: Option<NodeId>,
-    pub(super) content: Content,
+    pub(super) content: SpoolContent,
     pub(super) end: Cursor,
     /// Once it is complete, the revision of the node's snapshot.
     pub(super) completed_for: Option<Revision>,
@@ -80,16 +80,16 @@ impl Spool {
     /// Begins a spool in place of any other.
     pub(super) fn create(
         directory: &dyn Directory,
-        of: Revision,
+        revision: Revision,
         version: u16,
         source: Option<NodeId>,
-        content: Content,
+        content: SpoolContent,
     ) -> io::Result<Spool> {
         Spool::remove(directory)?;
-        directory.create(COPY)?;
+        directory.create(COPY_FILE)?;
         let start = Cursor::default();
         Ok(Spool {
-            of,
+            revision,
             version,
             time: Duration::ZERO,
             source,
@@ -104,30 +104,30 @@ impl Spool {
 
     /// Reads the progress of an earlier process.
     pub(super) fn load(directory: &dyn Directory) -> io::Result<Option<Spool>> {
-        let Some(length) = directory.length(PROGRESS)? else { return Ok(None) };
-        Ok(unseal(&directory.read(PROGRESS, 0, to_usize(length))?))
+        let Some(length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
+        Ok(unseal(&directory.read(PROGRESS_FILE, 0, to_usize(length))?))
     }
 
     pub(super) fn remove(directory: &dyn Directory) -> io::Result<()> {
-        [PROGRESS, NEXT_PROGRESS, COPY].into_iter().try_for_each(|name| directory.remove(name))
+        [PROGRESS_FILE, NEXT_PROGRESS_FILE, COPY_FILE].into_iter().try_for_each(|name| directory.remove(name))
     }
 
     /// Returns whether the file has everything that the progress claims.
     pub(super) fn exists(&self, directory: &dyn Directory) -> io::Result<bool> {
-        Ok(directory.length(COPY)?.is_some_and(|length| length >= self.end.offset))
+        Ok(directory.length(COPY_FILE)?.is_some_and(|length| length >= self.end.offset))
     }
 
-    pub(super) fn append_rows(&mut self, directory: &dyn Directory, piece: &RowsPiece) -> io::Result<()> {
-        let sealed = seal(piece);
+    pub(super) fn append_rows(&mut self, directory: &dyn Directory, chunk: &RowsChunk) -> io::Result<()> {
+        let sealed = seal(chunk);
         self.append(directory, &[&length_of(&sealed).to_le_bytes()[..], &sealed].concat())?;
-        self.content = Content::Rows(piece.end());
+        self.content = SpoolContent::Rows(chunk.end());
         Ok(())
     }
 
-    pub(super) fn append(&mut self, directory: &dyn Directory, piece: &[u8]) -> io::Result<()> {
-        directory.write(COPY, self.end.offset, piece)?;
-        self.end.pass(piece);
-        self.unsaved += piece.len();
+    pub(super) fn append(&mut self, directory: &dyn Directory, chunk: &[u8]) -> io::Result<()> {
+        directory.write(COPY_FILE, self.end.offset, chunk)?;
+        self.end.advance(chunk);
+        self.unsaved += chunk.len();
         Ok(())
     }
 
@@ -137,44 +137,44 @@ impl Spool {
             return Ok(());
         }
         self.unsaved = 0;
-        directory.sync(COPY)?;
-        directory.create(NEXT_PROGRESS)?;
-        directory.write(NEXT_PROGRESS, 0, &seal(self))?;
-        directory.sync(NEXT_PROGRESS)?;
-        directory.rename(NEXT_PROGRESS, PROGRESS)
+        directory.sync(COPY_FILE)?;
+        directory.create(NEXT_PROGRESS_FILE)?;
+        directory.write(NEXT_PROGRESS_FILE, 0, &seal(self))?;
+        directory.sync(NEXT_PROGRESS_FILE)?;
+        directory.rename(NEXT_PROGRESS_FILE, PROGRESS_FILE)
     }
 
-    /// Reads the next piece back.
+    /// Reads the next chunk back.
     pub(super) fn verify(&mut self, directory: &dyn Directory) -> io::Result<Verification> {
         if self.verified.offset == self.end.offset {
             return Ok(if self.verified == self.end { Verification::Intact } else { Verification::Damaged });
         }
-        let Some(piece) = self.piece_at(directory, self.verified.offset)? else {
+        let Some(chunk) = self.chunk_at(directory, self.verified.offset)? else {
             return Ok(Verification::Damaged);
         };
-        self.verified.pass(&piece);
+        self.verified.advance(&chunk);
         Ok(Verification::Unfinished)
     }
 
     /// Reads the next rows. Returns `None` if they are damaged.
-    pub(super) fn take_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsPiece>> {
-        let Some(piece) = self.piece_at(directory, self.taken.offset)? else { return Ok(None) };
-        self.taken.pass(&piece);
-        Ok(unseal(&piece[LENGTH_BYTES..]))
+    pub(super) fn take_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
+        let Some(chunk) = self.chunk_at(directory, self.taken.offset)? else { return Ok(None) };
+        self.taken.advance(&chunk);
+        Ok(unseal(&chunk[LENGTH_BYTES..]))
     }
 
-    /// Returns `None` if no piece fits between this offset and the end.
-    fn piece_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
+    /// Returns `None` if no chunk fits between this offset and the end.
+    fn chunk_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
         let rest = to_usize(self.end.offset - offset);
         let length = match &self.content {
-            Content::File(file) => to_usize(file.piece_bytes).min(rest),
-            Content::Rows(_) => {
-                let Ok(length) = directory.read(COPY, offset, LENGTH_BYTES.min(rest))?.try_into() else {
+            SpoolContent::File(file) => to_usize(file.chunk_bytes).min(rest),
+            SpoolContent::Rows(_) => {
+                let Ok(length) = directory.read(COPY_FILE, offset, LENGTH_BYTES.min(rest))?.try_into() else {
                     return Ok(None);
                 };
                 to_usize(u64::from_le_bytes(length)).saturating_add(LENGTH_BYTES)
             }
         };
-        (1..=rest).contains(&length).then(|| directory.read(COPY, offset, length)).transpose()
+        (1..=rest).contains(&length).then(|| directory.read(COPY_FILE, offset, length)).transpose()
     }
 }

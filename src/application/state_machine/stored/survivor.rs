@@ -11,20 +11,20 @@ use core::time::Duration;
 use super::database::DatabaseResult;
 use super::engine::{Engine, OnMismatch};
 use super::handle::DatabaseHandle;
-use super::journal::{self, Call, Kind, Phase, Revision, StateGap};
+use super::journal::{self, Call, CallKind, Phase, Revision, StateGap};
 use crate::application::state_machine::{CallError, Context};
 use crate::base::id::LogIndex;
 
 impl Engine {
     /// Returns whether the rows are a whole state of the history that the node's snapshot belongs to.
     fn is_fallback(&self) -> bool {
-        self.is_anchored() && self.stamp.phase == Phase::Whole && self.stamp.head.calls > 0
+        self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.calls > 0
     }
 
     /// Returns the last revision before the calls of the entry at `index`.
     fn revision_before(&mut self, index: LogIndex) -> DatabaseResult<Revision> {
         let view = self.view()?;
-        let mut revision = self.stamp.head;
+        let mut revision = self.header.head;
         while revision.index == index
             && let Some(record) = journal::record_after(&**view, revision.calls - 1)?
         {
@@ -42,12 +42,12 @@ impl DatabaseHandle {
     /// Returns why a stopped node whose log ends at `last` could not continue alone. It first installs a copy that has arrived.
     pub(crate) fn gap_of_survivor(&self, last: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.with(|engine| {
-            if engine.gap(last)?.is_none() {
+            if engine.find_gap(last)?.is_none() {
                 return Ok(None);
             }
             engine.resume_spool()?;
-            while engine.install_piece()? {}
-            Ok(engine.gap(last)?.filter(|_| !engine.is_fallback()))
+            while engine.install_chunk()? {}
+            Ok(engine.find_gap(last)?.filter(|_| !engine.is_fallback()))
         })
     }
 
@@ -58,13 +58,13 @@ impl DatabaseHandle {
         resumes_at: LogIndex,
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
-        let is_repeated = self.lock().stamp.head.index == resumes_at;
+        let is_repeated = self.lock().header.head.index == resumes_at;
         let gap = self.gap_of_survivor(if is_repeated { resumes_at } else { last })?;
         self.with(|engine| {
             engine.has_recovered = true;
             if engine.is_fallback() {
                 engine.on_mismatch =
-                    engine.gap(resumes_at)?.map_or(OnMismatch::Skip, |_| OnMismatch::Skipping);
+                    engine.find_gap(resumes_at)?.map_or(OnMismatch::Skip, |_| OnMismatch::Skipping);
             }
             engine.is_usable = gap.is_none();
             Ok(gap)
@@ -92,9 +92,9 @@ impl DatabaseHandle {
             }
             engine.at = rows;
             engine.replayed.clear();
-            let was_raised = engine.next_recorded()?.is_some_and(|next| next.kind == Kind::Raise);
+            let was_raised = engine.next_recorded()?.is_some_and(|next| next.kind == CallKind::Raise);
             if was_raised || engine.head_version() < context.version {
-                engine.call(Call::new(context, Kind::Raise))?;
+                engine.call(Call::new(context, CallKind::Raise))?;
             }
             Ok(Some(rows.index))
         })

@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::directory::Directory;
 use super::journal::{Phase, length_of};
-use super::messages::{FileId, FilePiece, Fragment, Piece, ReceiverState, Request, RowsPiece};
+use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, RowsChunk};
 use super::source::ReadPlan;
-use super::spool::{COPY, Content, Spool};
+use super::spool::{COPY_FILE, Spool, SpoolContent};
 use super::*;
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
@@ -94,7 +94,7 @@ impl View for Table {
     }
 }
 
-const FILE: FileId = FileId { id: 1, length: 1000, piece_bytes: 4 };
+const FILE: FileId = FileId { id: 1, length: 1000, chunk_bytes: 4 };
 
 /// A directory in memory. If its free space is known, that is zero from the second measurement on.
 #[derive(Default)]
@@ -159,30 +159,30 @@ fn after(versions: RangeInclusive<u16>, commands: &[&[u8]]) -> Stored {
     stored
 }
 
-/// Transfers the state in pieces of 100 bytes. Each message arrives twice, and before that with a flipped bit.
+/// Transfers the state in chunks of 100 bytes. Each message arrives twice, and before that with a flipped bit.
 fn transfer(source: &Stored, receiver: &mut Stored) {
     receiver.restore(&source.snapshot()).unwrap();
     let node = NodeId::new(1).unwrap();
-    let maintain = |piece: Option<Bytes>| {
+    let maintain = |chunk: Option<Bytes>| {
         let maintenance = Maintenance {
             checks: Some(LogIndex::new(100)),
-            piece: piece.map(|piece| (node, piece)),
+            piece: chunk.map(|chunk| (node, chunk)),
             ..Maintenance::default()
         };
         receiver.handle.maintain(maintenance).unwrap()
     };
     for _ in 0..100 {
         let Round { report: Report { gap: Some(_), .. }, request, .. } = maintain(None) else { return };
-        let piece = source
+        let chunk = source
             .handle
             .serve(Service { to: node, bytes: 100, is_latest: true, copy_id: 1 }, &request)
             .unwrap();
-        assert!(piece.len() < 250, "a message has {} bytes", piece.len());
-        let mut flipped = piece.to_vec();
-        flipped[piece.len() / 2] ^= 1;
+        assert!(chunk.len() < 250, "a message has {} bytes", chunk.len());
+        let mut flipped = chunk.to_vec();
+        flipped[chunk.len() / 2] ^= 1;
         assert_eq!(maintain(Some(flipped.into())).report.stored, None);
-        maintain(Some(piece.clone()));
-        maintain(Some(piece));
+        maintain(Some(chunk.clone()));
+        maintain(Some(chunk));
     }
     panic!("the transfer does not end");
 }
@@ -207,15 +207,15 @@ fn binary_that_has_dropped_a_version_gets_rows_instead_of_its_commands() {
 
 #[test]
 fn receiver_of_rows_ignores_a_piece_of_a_file() {
-    let file = FileId { id: 1, length: 4, piece_bytes: 4 };
-    let piece = FilePiece {
-        of: Revision::default(),
+    let file = FileId { id: 1, length: 4, chunk_bytes: 4 };
+    let chunk = FileChunk {
+        revision: Revision::default(),
         version: 1,
         file,
         offset: 0,
         bytes: Bytes::from_static(b"file"),
     };
-    let bytes = Bytes::from(seal(&Piece::File(piece)));
+    let bytes = Bytes::from(seal(&Chunk::File(chunk)));
     let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     let receiver = after(1..=1, &[b"first"]);
     assert_eq!(receiver.handle.with(|engine| engine.receive(NodeId::new(1).unwrap(), &message)), Ok(false));
@@ -297,12 +297,13 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
     receiver.restore(&snapshot).unwrap();
     let to = NodeId::new(1).unwrap();
     let checks = Some(LogIndex::new(100));
-    let maintain =
-        |piece| receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap();
+    let maintain = |chunk| {
+        receiver.handle.maintain(Maintenance { checks, piece: chunk, ..Maintenance::default() }).unwrap()
+    };
     for source in [unchecked, after(1..=1, &[b"first"])] {
         let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
-        let piece = source.handle.serve(service, &maintain(None).request).unwrap();
-        assert_eq!(maintain(Some((to, piece))).report.stored, None);
+        let chunk = source.handle.serve(service, &maintain(None).request).unwrap();
+        assert_eq!(maintain(Some((to, chunk))).report.stored, None);
     }
 }
 
@@ -335,8 +336,8 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         receiver.handle.lock().version = version;
         let to = NodeId::new(1).unwrap();
         let checks = Some(LogIndex::new(2));
-        let maintain = |piece| {
-            receiver.handle.maintain(Maintenance { checks, piece, ..Maintenance::default() }).unwrap()
+        let maintain = |chunk| {
+            receiver.handle.maintain(Maintenance { checks, piece: chunk, ..Maintenance::default() }).unwrap()
         };
         let service = Service { to, bytes: 100, is_latest: true, copy_id: 1 };
         maintain(Some((to, source.handle.serve(service, &maintain(None).request).unwrap())));
@@ -356,15 +357,15 @@ fn behind() -> Stored {
     stored
 }
 
-fn receive(engine: &mut Engine, piece: &Piece) -> bool {
-    let bytes = Bytes::from(seal(piece));
+fn receive(engine: &mut Engine, chunk: &Chunk) -> bool {
+    let bytes = Bytes::from(seal(chunk));
     let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     engine.receive(NodeId::new(1).unwrap(), &message).unwrap()
 }
 
-fn one_row(after: Option<&'static str>, is_last: bool) -> RowsPiece {
-    RowsPiece {
-        of: LATER,
+fn one_row(after: Option<&'static str>, is_last: bool) -> RowsChunk {
+    RowsChunk {
+        revision: LATER,
         after: after.map(Bytes::from),
         rows: vec![("key".into(), "value".into())],
         is_last,
@@ -383,7 +384,7 @@ fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
 fn survivor_adopts_rows_whose_last_call_is_not_in_the_journal() {
     let stored = after(1..=1, &[]);
     stored.handle.lock().move_to(Revision { calls: 20, ..LATER }, 1);
-    assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(None, true))));
+    assert!(receive(&mut stored.handle.lock(), &Chunk::Rows(one_row(None, true))));
     assert_eq!(stored.handle.begin_recovery(LATER.index, LATER.index), Ok(None));
     assert_eq!(stored.handle.adopt_rows(&Context::new(LATER.index, 1)), Ok(Some(LATER.index)));
     assert_eq!(stored.query(b"key"), "value");
@@ -394,10 +395,10 @@ fn copy_in_place_is_synced_with_its_last_piece() {
     let table = Table::new(1..=1);
     let syncs = Arc::clone(&table.syncs);
     let stored = Stored::open(table).unwrap();
-    assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(None, false))));
+    assert!(receive(&mut stored.handle.lock(), &Chunk::Rows(one_row(None, false))));
     let before = syncs.load(Relaxed);
     for is_last in [false, true] {
-        assert!(receive(&mut stored.handle.lock(), &Piece::Rows(one_row(Some("key"), is_last))));
+        assert!(receive(&mut stored.handle.lock(), &Chunk::Rows(one_row(Some("key"), is_last))));
         assert_eq!(syncs.load(Relaxed), before + u64::from(is_last));
     }
 }
@@ -407,10 +408,10 @@ fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
     let time = Duration::from_secs(7);
     // The first one stores the rows in place, and the second one in a spool.
     for stored in [after(1..=1, &[]), behind()] {
-        let piece = Piece::VersionedRows { version: 1, time, rows: one_row(None, true) };
+        let chunk = Chunk::VersionedRows { version: 1, time, rows: one_row(None, true) };
         let mut engine = stored.handle.lock();
-        assert!(receive(&mut engine, &piece));
-        while engine.install_piece().unwrap() {}
+        assert!(receive(&mut engine, &chunk));
+        while engine.install_chunk().unwrap() {}
         engine.time = Duration::ZERO;
         engine.load().unwrap();
         assert_eq!(engine.time, time);
@@ -422,9 +423,9 @@ fn journal_of_an_incomplete_copy_does_not_lead_to_its_head() {
     for is_last in [false, true] {
         let stored = after(1..=1, &[]);
         let mut engine = stored.handle.lock();
-        assert!(receive(&mut engine, &Piece::Rows(one_row(None, is_last))));
+        assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
         let view = engine.view().unwrap();
-        assert_eq!(journal::leads_to_head(&**view, &engine.stamp, LATER).unwrap(), is_last);
+        assert_eq!(journal::leads_to_head(&**view, &engine.header, LATER).unwrap(), is_last);
     }
 }
 
@@ -433,10 +434,11 @@ fn receiver_stops_within_a_piece_of_calls_when_its_disk_fills() {
     let stored = behind().reserve_bytes(1024);
     let mut engine = stored.handle.lock();
     engine.space.directory = Some(Disk::with_free(2048));
-    let call = |index| Call::new(&Context::new(LogIndex::new(index), 1), Kind::Command(vec![7; 100].into()));
-    let piece = Piece::Calls { after: engine.stamp.head, calls: (3..=5).map(call).collect() };
-    assert!(receive(&mut engine, &piece));
-    assert_eq!(engine.stamp.head.index, LogIndex::new(3));
+    let call =
+        |index| Call::new(&Context::new(LogIndex::new(index), 1), CallKind::Command(vec![7; 100].into()));
+    let chunk = Chunk::Calls { after: engine.header.head, calls: (3..=5).map(call).collect() };
+    assert!(receive(&mut engine, &chunk));
+    assert_eq!(engine.header.head.index, LogIndex::new(3));
 }
 
 /// Returns the space of a node that has just started.
@@ -444,13 +446,13 @@ fn space_with_free(mib: u64) -> space::Space {
     let mut space = space::Space::new();
     space.directory = Some(Disk::with_free(mib << 20));
     space.measure();
-    space.review();
+    space.update_is_full();
     space
 }
 
 #[test]
 fn readers_leave_the_last_quarter_of_the_reserve() {
-    assert_eq!([200, 64, 20, 16].map(|mib| space_with_free(mib).for_reader() >> 20), [72, 16, 4, 0]);
+    assert_eq!([200, 64, 20, 16].map(|mib| space_with_free(mib).reader_allowance() >> 20), [72, 16, 4, 0]);
 }
 
 #[test]
@@ -465,8 +467,8 @@ fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
         let stored = behind();
         let mut engine = stored.handle.lock();
         engine.fetch.missing_bytes = Some(1);
-        engine.fetch.stopped_at = 1000;
-        assert!(receive(&mut engine, &Piece::Rows(one_row(None, is_last))));
+        engine.fetch.stopped_at_bytes = 1000;
+        assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
         assert_eq!(engine.fetch.missing_bytes, missing_bytes);
     }
 }
@@ -477,10 +479,10 @@ fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
     let mut engine = stored.handle.lock();
     engine.space.directory = Some(Disk::with_free(0));
     let _reader = engine.view().unwrap();
-    let piece = FilePiece { of: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
-    assert!(!engine.receive_file(NodeId::new(1), &piece).unwrap());
+    let chunk = FileChunk { revision: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
+    assert!(!engine.receive_file(NodeId::new(1), &chunk).unwrap());
     assert!(engine.fetch.spool.is_none());
-    assert_eq!((engine.stamp.head.calls, engine.fetch.missing_bytes), (1, None));
+    assert_eq!((engine.header.head.calls, engine.fetch.missing_bytes), (1, None));
 }
 
 #[test]
@@ -488,23 +490,23 @@ fn spool_that_lacks_its_first_rows_is_discarded_and_the_state_stays() {
     let stored = behind();
     let mut engine = stored.handle.lock();
     let directory = engine.space.directory().unwrap();
-    let mut spool = Spool::create(directory, LATER, 1, None, Content::Rows(None)).unwrap();
+    let mut spool = Spool::create(directory, LATER, 1, None, SpoolContent::Rows(None)).unwrap();
     spool.append_rows(directory, &one_row(Some("earlier"), false)).unwrap();
     spool.verify(directory).unwrap();
     spool.completed_for = Some(LATER);
     engine.fetch.spool = Some(spool);
-    assert!(engine.install_piece().unwrap());
+    assert!(engine.install_chunk().unwrap());
     assert!(!engine.is_installing());
-    assert_eq!((engine.stamp.head.calls, &engine.stamp.phase), (1, &Phase::Whole));
+    assert_eq!((engine.header.head.calls, &engine.header.phase), (1, &Phase::Complete));
 }
 
 #[test]
 fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
     let earlier = Revision { calls: 8, ..LATER };
     for (content, snapshot, is_anchored, is_resumed) in [
-        (Content::Rows(None), earlier, true, true),
-        (Content::Rows(None), earlier, false, false),
-        (Content::File(FILE), LATER, false, false),
+        (SpoolContent::Rows(None), earlier, true, true),
+        (SpoolContent::Rows(None), earlier, false, false),
+        (SpoolContent::File(FILE), LATER, false, false),
     ] {
         let stored = behind();
         let mut engine = stored.handle.lock();
@@ -517,15 +519,15 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
         spool.save(directory).unwrap();
         engine.resume_spool().unwrap();
         assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
-        assert_eq!(engine.space.directory().unwrap().length(COPY).unwrap().is_some(), is_resumed);
+        assert_eq!(engine.space.directory().unwrap().length(COPY_FILE).unwrap().is_some(), is_resumed);
         assert_eq!((engine.is_anchored(), engine.version), (is_anchored, Some(1)), "nothing was installed");
     }
 }
 
 /// Returns whether a source answers with rows.
-fn offers_rows(source: &Stored, have: ReceiverState, needs: u64, is_latest: bool) -> bool {
+fn offers_rows(source: &Stored, receiver_state: ReceiverState, calls_needed: u64, is_latest: bool) -> bool {
     let service = Service { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
-    let request = Request { have, needs, lowest_version: 1, offset: 0, method: None };
+    let request = Request { receiver_state, calls_needed, lowest_version: 1, offset: 0, method: None };
     matches!(source.handle.read(|engine| engine.plan(service, &request)).unwrap(), ReadPlan::Rows { .. })
 }
 
@@ -533,7 +535,7 @@ fn offers_rows(source: &Stored, have: ReceiverState, needs: u64, is_latest: bool
 fn only_the_latest_source_replaces_a_state_that_is_ahead_of_it() {
     for is_latest in [false, true] {
         assert_eq!(
-            offers_rows(&after(1..=1, &[b"first"]), ReceiverState::Whole(LATER), 1, is_latest),
+            offers_rows(&after(1..=1, &[b"first"]), ReceiverState::Complete(LATER), 1, is_latest),
             is_latest
         );
     }
@@ -542,7 +544,7 @@ fn only_the_latest_source_replaces_a_state_that_is_ahead_of_it() {
 #[test]
 fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
     let source = after(1..=1, &[b"first"]);
-    let head = source.handle.lock().stamp.head;
+    let head = source.handle.lock().header.head;
     let continues = |of| offers_rows(&source, ReceiverState::Rows(of, Some("a".into())), LATER.calls, false);
     assert_eq!([LATER, head].map(continues), [false, true]);
 }
@@ -586,17 +588,17 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     }
     engine.write(Vec::new(), false).unwrap();
     engine.space.directory = Some(Disk::with_free(0));
-    let piece = |after, key: &'static str, is_last| {
+    let chunk = |after, key: &'static str, is_last| {
         let rows = vec![(Bytes::from(key), Bytes::from(vec![1_u8; 400]))];
-        Piece::Rows(RowsPiece { rows, ..one_row(after, is_last) })
+        Chunk::Rows(RowsChunk { rows, ..one_row(after, is_last) })
     };
     for (after, key, measured) in [(None, "a", 1000), (Some("a"), "b", 2000)] {
-        assert!(receive(&mut engine, &piece(after, key, false)));
-        let old_rows = &engine.fetch.survey.as_ref().unwrap().old_rows;
+        assert!(receive(&mut engine, &chunk(after, key, false)));
+        let old_rows = &engine.fetch.estimate.as_ref().unwrap().old_rows;
         assert_eq!(old_rows.bytes, measured);
         assert_eq!(old_rows.after, Some(Bytes::from(key)));
     }
-    assert!(receive(&mut engine, &piece(Some("b"), "c", true)));
+    assert!(receive(&mut engine, &chunk(Some("b"), "c", true)));
     assert_eq!(engine.fetch.in_place, Some(LATER));
 }
 
@@ -609,7 +611,7 @@ fn unused_pages_count_as_room_for_a_copy() {
         engine.database = Some(Box::new(table));
         engine.space.directory = Some(Disk::with_free(0));
         let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
-        receive(&mut engine, &Piece::Rows(RowsPiece { rows, ..one_row(None, true) }));
+        receive(&mut engine, &Chunk::Rows(RowsChunk { rows, ..one_row(None, true) }));
         assert_eq!(engine.fetch.in_place, in_place);
     }
 }
