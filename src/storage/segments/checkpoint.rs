@@ -43,8 +43,10 @@ const INTERVALS_PER_JOB: u64 = 16;
 pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Option<Replay> {
     let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk()?;
-    let is_intact = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
-    let mut replay: Replay = is_intact.then(|| codec::decode_state(body))?.ok()?;
+    if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, FORMAT) {
+        return None;
+    }
+    let mut replay: Replay = codec::decode_state(body).ok()?;
     if !replay.summaries.add_up() || !replay.index.adds_up() {
         return None;
     }
@@ -94,7 +96,7 @@ fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_ma
     for (replayed_count, written) in full.iter().skip(replay.full.len()).enumerate() {
         let number = written.number;
         // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
-        if replayed_count >= to_usize(segments_max) && replay.serial > 0 {
+        if replayed_count >= to_usize(segments_max) && replay.has_last_record() {
             break;
         }
         if written.is_gap() {
@@ -111,7 +113,10 @@ fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_ma
         replay.full.push_back(replayed);
         replay.entries.clear();
     }
-    (replay.serial > 0).then(|| save(folder, &replay))?
+    if !replay.has_last_record() {
+        return None;
+    }
+    save(folder, &replay)
 }
 
 /// Runs the jobs that bring the checkpoint forward, one at a time.

@@ -174,7 +174,8 @@ impl SegmentLog {
         scope: &Scope<'_>,
     ) -> Result<SegmentLog, StorageError> {
         let owner = record::owner_hash(owner);
-        let recovered = recovery::read(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let recovered =
+            recovery::recover(&*folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
         let mut replay = recovered.replay;
         let logs = replay.take_logs();
         let mut scrub = Scrub::default();

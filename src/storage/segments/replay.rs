@@ -50,9 +50,24 @@ pub(super) struct Replay {
     /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
     lost: Ranges,
-    /// Segment and offset of the first damaged record without a seal that was passed.
+    /// The first damaged record without a seal that was passed.
     #[serde(skip)]
-    pub(super) damaged: Option<(u64, u64)>,
+    pub(super) damaged: Option<RecordLocation>,
+}
+
+/// The place of a record in the log.
+#[derive(Clone, Copy)]
+pub(super) struct RecordLocation {
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+}
+
+/// Records of a partition whose last copy is damaged or is a placeholder.
+pub(super) struct LostRecords {
+    pub(super) partition: PartitionId,
+    pub(super) offsets: Range<Offset>,
+    /// The segment with that copy.
+    segment: u64,
 }
 
 /// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
@@ -83,11 +98,16 @@ impl Successor {
 /// A segment that was replayed.
 pub(super) struct ReplayedSegment {
     pub(super) full: FullSegment,
-    /// Offset of its last record, or 0 if it has none.
-    pub(super) last_record_offset: u64,
+    /// `None` if it has no record.
+    pub(super) last_record_offset: Option<u64>,
 }
 
 impl Replay {
+    /// Returns whether the last record is known. It is not at the beginning, and after a gap.
+    pub(super) fn has_last_record(&self) -> bool {
+        self.serial > 0
+    }
+
     /// Returns whether a record continues after the last replayed one.
     pub(super) fn continues_with(&self, header: RecordHeader) -> bool {
         (header.serial, header.previous_checksum) == (self.serial + 1, self.checksum)
@@ -101,27 +121,30 @@ impl Replay {
     ) -> Result<ReplayedSegment, SegmentError> {
         let mut records_start = SEGMENT_HEADER_BYTES;
         let mut end = SEGMENT_HEADER_BYTES;
-        let mut last_record_offset = 0;
+        let mut last_record_offset = None;
         let mut highest_index = 0;
         let mut skipped = SkippedRaftState::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
-            let valid = content.record(end).filter(|header| self.serial == 0 || self.continues_with(*header));
-            let valid = valid.map(|header| content.decode(end, header)).transpose()?;
-            let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &successor)) else {
-                break;
+            let valid_header =
+                content.record(end).filter(|header| !self.has_last_record() || self.continues_with(*header));
+            let decoded = match valid_header {
+                Some(header) => Some(content.decode(end, header)?),
+                None => self.damaged_record(content, end, &successor),
             };
+            let Some(decoded) = decoded else { break };
             let header = decoded.header;
-            last_record_offset = end;
+            let offset = end;
+            last_record_offset = Some(offset);
             end += record_bytes(header.length);
             if !decoded.is_confirmed {
-                self.damaged.get_or_insert((content.segment.number, last_record_offset));
+                self.damaged.get_or_insert(RecordLocation { segment: content.segment.number, offset });
                 self.apply_damaged(&decoded, &mut skipped)?;
                 continue;
             }
             match &decoded.record {
                 Record::State(_) => records_start = end,
-                Record::Batch(_) if self.serial == 0 && header.serial > 1 => {
+                Record::Batch(_) if !self.has_last_record() && header.serial > 1 => {
                     return Err(SegmentError::Body(
                         "the records before its first record are missing".to_owned(),
                     ));
@@ -244,7 +267,7 @@ impl Replay {
         self.awaiting_snapshot += decoded.payload_bytes;
         match decoded.record {
             Record::State(state) => {
-                if self.serial == 0 {
+                if !self.has_last_record() {
                     self.snapshot_index_min = state.last.value();
                     for log in &state.logs {
                         self.extend_log(*log);
@@ -314,17 +337,21 @@ impl Replay {
         self.batch_list.is_none() && self.index.partitions().next().is_some()
     }
 
-    /// Returns the lost records that are still a part of their logs, each with its segment.
-    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Range<Offset>, u64)> {
+    /// Returns the lost records that are still a part of their logs.
+    pub(super) fn lost(&self) -> impl Iterator<Item = LostRecords> {
         self.lost.iter_from(None).filter_map(|(partition, offsets)| {
             let extent = self.index.extents(partition, offsets.start).next()?;
-            (extent.first < offsets.end).then_some((partition, offsets, extent.segment))
+            (extent.first < offsets.end).then_some(LostRecords {
+                partition,
+                offsets,
+                segment: extent.segment,
+            })
         })
     }
 
     /// Returns the segments in which damage was found.
     pub(super) fn damaged_segments(&self) -> impl Iterator<Item = u64> {
-        self.lost().map(|(.., segment)| segment).chain(self.damaged.map(|(segment, _)| segment))
+        self.lost().map(|lost| lost.segment).chain(self.damaged.map(|location| location.segment))
     }
 
     /// Takes the logs, with all their batches or with summaries.
