@@ -32,8 +32,8 @@ const TIMEOUT_MILLIS_MAX: u64 = 3000;
 /// Upper bound of the long timeouts, which outlast two silent attempts.
 const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
 /// Time without an answer after which the client also tries another node.
-const SILENCE: Duration = Duration::from_secs(6);
-const PAUSE_MAX: Duration = Duration::from_millis(60);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
+const BACKOFF_MAX: Duration = Duration::from_millis(60);
 /// Length of a command that fits into no request.
 const TOO_LARGE: usize = 64 << 20;
 
@@ -50,7 +50,7 @@ marks! {
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     let mut world = World {
-        random: Seed::new(seed).stream("calls", 0),
+        rng: Seed::new(seed).stream("calls", 0),
         narrates,
         marks: Counts::default(),
         now: Instant::ORIGIN,
@@ -59,14 +59,14 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         lifetimes: SortedMap::new(),
         pending: SortedMap::new(),
         in_flight: Vec::new(),
-        numbers: SortedMap::new(),
+        number_owners: SortedMap::new(),
     };
     let violation = caught(|| world.run()).err();
     Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
 }
 
 struct World {
-    random: Stream,
+    rng: Stream,
     narrates: bool,
     marks: Counts,
     now: Instant,
@@ -77,7 +77,7 @@ struct World {
     pending: SortedMap<u64, Pending>,
     in_flight: Vec<Attempt>,
     /// The request that has each number of each session.
-    numbers: SortedMap<(LogIndex, u64), u64>,
+    number_owners: SortedMap<(LogIndex, u64), u64>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -95,17 +95,17 @@ struct Pending {
     kind: Kind,
     until: Instant,
     /// Number of the attempt without an outcome.
-    awaited: Option<u64>,
+    awaited_attempt: Option<u64>,
     /// Time at which that attempt counts as silent.
     silent_at: Option<Instant>,
     /// Numbers of the attempts that were silent. A success of theirs still counts.
-    silent: Vec<u64>,
+    silent_attempts: Vec<u64>,
     /// Time by which another attempt must follow a silent one.
-    repeats_by: Option<Instant>,
+    retry_deadline: Option<Instant>,
     /// Destination of the last attempt.
     sent_to: Option<PeerName>,
     /// Time of the last outcome that calls for a backoff.
-    paused_at: Option<Instant>,
+    backoff_started_at: Option<Instant>,
     may_be_applied: bool,
     /// The reply to the last attempt that has an outcome.
     reply: Option<Reply>,
@@ -121,43 +121,43 @@ struct Attempt {
 impl World {
     fn run(&mut self) {
         for id in 0..STEPS {
-            match self.random.below(40) {
-                0..10 => self.begin(id),
+            match self.rng.below(40) {
+                0..10 => self.start_request(id),
                 10 => {
-                    let id = id.saturating_sub(self.random.below(10));
+                    let id = id.saturating_sub(self.rng.below(10));
                     self.pending.remove(&id);
                     self.handle(ClientInput::Cancel { id });
                 }
-                11..32 if !self.in_flight.is_empty() => self.answer(),
+                11..32 if !self.in_flight.is_empty() => self.complete_attempt(),
                 _ => {
-                    let longest = if self.random.chance(1, 100) { 8000 } else { 60 };
-                    let millis = self.random.below(longest);
-                    self.pass(millis);
+                    let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
+                    let millis = self.rng.below(millis_max);
+                    self.advance_millis(millis);
                 }
             }
         }
-        self.pass(LONG_TIMEOUT_MILLIS_MAX);
+        self.advance_millis(LONG_TIMEOUT_MILLIS_MAX);
         assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
     }
 
-    fn begin(&mut self, id: u64) {
-        let longest = if self.random.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
-        let until = self.now + Duration::from_millis(self.random.below(longest));
-        let uses_previous_session = self.random.chance(1, 4);
+    fn start_request(&mut self, id: u64) {
+        let millis_max = if self.rng.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
+        let until = self.now + Duration::from_millis(self.rng.below(millis_max));
+        let uses_previous_session = self.rng.chance(1, 4);
         let session =
             if uses_previous_session { LogIndex::new(self.session.value() - 1) } else { self.session };
-        let ask = |request| ClientInput::Ask { id, request, until };
+        let single_request = |request| ClientInput::Ask { id, request, until };
         let execute = |command| ClientInput::Execute { id, session, command, until };
-        let (kind, input) = match self.random.below(20) {
-            0..2 => (Kind::Query, ask(Request::Query { query: "query".into() })),
-            2..4 => (Kind::Command, ask(Request::Propose(Proposal::Command("command".into())))),
+        let (kind, input) = match self.rng.below(20) {
+            0..2 => (Kind::Query, single_request(Request::Query { query: "query".into() })),
+            2..4 => (Kind::Command, single_request(Request::Propose(Proposal::Command("command".into())))),
             4..7 => {
-                let lifetime = Duration::from_millis(self.random.between(1, 2000));
-                (Kind::Open(lifetime), ask(Request::Propose(Proposal::Open { lifetime })))
+                let lifetime = Duration::from_millis(self.rng.between(1, 2000));
+                (Kind::Open(lifetime), single_request(Request::Propose(Proposal::Open { lifetime })))
             }
             7..9 => (Kind::Lease, execute(Bytes::new())),
             9 => (Kind::Lease, ClientInput::End { id, session, until }),
-            10 if self.random.chance(1, 20) => (Kind::InSession, execute(vec![0; TOO_LARGE].into())),
+            10 if self.rng.chance(1, 20) => (Kind::InSession, execute(vec![0; TOO_LARGE].into())),
             _ => (Kind::InSession, execute("command".into())),
         };
         self.pending.insert(
@@ -165,12 +165,12 @@ impl World {
             Pending {
                 kind,
                 until,
-                awaited: None,
+                awaited_attempt: None,
                 silent_at: None,
-                silent: Vec::new(),
-                repeats_by: None,
+                silent_attempts: Vec::new(),
+                retry_deadline: None,
                 sent_to: None,
-                paused_at: None,
+                backoff_started_at: None,
                 may_be_applied: false,
                 reply: None,
             },
@@ -178,25 +178,26 @@ impl World {
         self.handle(input);
     }
 
-    fn answer(&mut self) {
-        let place = below(&mut self.random, self.in_flight.len());
-        let is_duplicated = self.random.chance(1, 8);
+    fn complete_attempt(&mut self) {
+        let position = below(&mut self.rng, self.in_flight.len());
+        let is_duplicated = self.rng.chance(1, 8);
         let Attempt { id, attempt, kind } =
-            if is_duplicated { self.in_flight[place] } else { self.in_flight.swap_remove(place) };
-        let outcome = self.any_outcome(kind);
+            if is_duplicated { self.in_flight[position] } else { self.in_flight.swap_remove(position) };
+        let outcome = self.random_outcome(kind);
         if self.narrates {
             println!("{:?} attempt {attempt} of request {id}: {outcome:?}", self.now);
         }
         let is_final = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
         if let Some(pending) = self.pending.get_mut(&id)
-            && (pending.awaited == Some(attempt) || is_final && pending.silent.contains(&attempt))
+            && (pending.awaited_attempt == Some(attempt)
+                || is_final && pending.silent_attempts.contains(&attempt))
         {
-            self.marks.add(Mark::Late, u64::from(pending.awaited != Some(attempt)));
+            self.marks.add(Mark::Late, u64::from(pending.awaited_attempt != Some(attempt)));
             if is_final {
-                pending.silent.clear();
-                pending.repeats_by = None;
+                pending.silent_attempts.clear();
+                pending.retry_deadline = None;
             }
-            pending.awaited = None;
+            pending.awaited_attempt = None;
             pending.reply = outcome.clone().ok();
             pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
             let is_redirect = matches!(
@@ -204,7 +205,7 @@ impl World {
                 Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) if *address != pending.sent_to
             );
             if !is_redirect && outcome != Ok(Reply::Expired) {
-                pending.paused_at = Some(self.now);
+                pending.backoff_started_at = Some(self.now);
             }
             return self.handle(ClientInput::Answered { id, attempt, outcome });
         }
@@ -218,10 +219,10 @@ impl World {
         self.marks.add(Mark::Ignored, 1);
     }
 
-    fn any_outcome(&mut self, kind: Kind) -> Result<Reply, Failure> {
+    fn random_outcome(&mut self, kind: Kind) -> Result<Reply, Failure> {
         // The client does not know the last of these addresses.
-        let other = address(self.random.below(4));
-        Ok(match self.random.below(22) {
+        let other = address(self.rng.below(4));
+        Ok(match self.rng.below(22) {
             0 => return Err(Failure::NotSent(format!("{other} is unreachable"))),
             1 => return Err(Failure::Refused("unknown issuer".to_owned())),
             2 => return Err(Failure::Lost("the connection broke".to_owned())),
@@ -246,15 +247,16 @@ impl World {
         Reply::Opened { session: self.session }
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance_millis(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
-        let overdue = self.pending.iter().filter(|(_, it)| it.repeats_by.is_some_and(|by| by <= self.now));
+        let overdue =
+            self.pending.iter().filter(|(_, it)| it.retry_deadline.is_some_and(|by| by <= self.now));
         let overdue = Vec::from_iter(overdue.map(|(id, _)| *id));
-        self.note_silent_attempts();
+        self.record_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
         for id in overdue {
-            let is_repeated = self.pending.get(&id).is_none_or(|pending| pending.repeats_by.is_none());
+            let is_repeated = self.pending.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
             assert!(is_repeated, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
         }
@@ -262,25 +264,25 @@ impl World {
     }
 
     /// Finds the attempts that have become silent. These may have been applied.
-    fn note_silent_attempts(&mut self) {
+    fn record_silent_attempts(&mut self) {
         for pending in self.pending.values_mut() {
             if pending.silent_at.is_some_and(|at| at <= self.now)
-                && let Some(attempt) = pending.awaited.take()
+                && let Some(attempt) = pending.awaited_attempt.take()
             {
-                pending.silent.push(attempt);
+                pending.silent_attempts.push(attempt);
                 pending.may_be_applied = true;
-                pending.paused_at = Some(self.now);
-                pending.repeats_by = Some(self.now + PAUSE_MAX);
+                pending.backoff_started_at = Some(self.now);
+                pending.retry_deadline = Some(self.now + BACKOFF_MAX);
             }
         }
     }
 
     /// Returns how long the first attempt of a request may be silent, unless the request waits until its deadline.
-    fn silence_of(&self, request: &Request) -> Option<Duration> {
+    fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
         if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
-            return self.lifetimes.get(session).map(|lifetime| SILENCE.min(*lifetime / 4));
+            return self.lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
         }
-        if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE) }
+        if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE_TIMEOUT) }
     }
 
     fn handle(&mut self, input: ClientInput) {
@@ -301,15 +303,15 @@ impl World {
     }
 
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
-        let silence = self.silence_of(request);
+        let silence = self.silence_timeout_of(request);
         let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
-        pending.silent_at = silence.map(|first| self.now + first * (1 << pending.silent.len()));
-        assert_eq!(pending.awaited, None, "request {id} has two attempts in flight");
-        pending.awaited = Some(attempt);
+        pending.silent_at = silence.map(|first| self.now + first * (1 << pending.silent_attempts.len()));
+        assert_eq!(pending.awaited_attempt, None, "request {id} has two attempts in flight");
+        pending.awaited_attempt = Some(attempt);
         assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
         pending.sent_to = Some(to);
-        pending.repeats_by = None;
-        assert_ne!(pending.paused_at, Some(self.now), "request {id} was repeated without a pause");
+        pending.retry_deadline = None;
+        assert_ne!(pending.backoff_started_at, Some(self.now), "request {id} was repeated without a pause");
         assert!(
             pending.kind != Kind::Command || !pending.may_be_applied,
             "command {id} may be applied twice"
@@ -318,7 +320,7 @@ impl World {
             && let Request::Propose(Proposal::Once { ticket, command }) = request
         {
             assert!(command.len() < TOO_LARGE, "command {id} is too large to be sent");
-            match self.numbers.insert((ticket.session, ticket.number), id) {
+            match self.number_owners.insert((ticket.session, ticket.number), id) {
                 Some(owner) => assert_eq!(owner, id, "two commands share {ticket:?}"),
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
             }
@@ -330,7 +332,7 @@ impl World {
     fn on_done(&mut self, id: u64, result: &Result<Reply, ClientError>) {
         let pending = self.pending.remove(&id).expect("only a pending request completes");
         let is_command = matches!(pending.kind, Kind::Command | Kind::InSession);
-        let may_be_applied = pending.may_be_applied || pending.awaited.is_some();
+        let may_be_applied = pending.may_be_applied || pending.awaited_attempt.is_some();
         match result {
             Ok(reply) => {
                 assert_eq!(Some(reply), pending.reply.as_ref(), "request {id} ends with another reply");

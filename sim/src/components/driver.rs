@@ -63,7 +63,7 @@ pub(super) trait Driver {
     fn processes(&mut self) -> &mut Processes<Self::Host, Self::Machine>;
 
     /// Carries out an output. That may end the process.
-    fn carry_out(&mut self, host: Self::Host, output: NodeOutput);
+    fn handle_output(&mut self, host: Self::Host, output: NodeOutput);
 
     fn run_task(&mut self, host: Self::Host, task: StoreTask) -> NodeInput;
 
@@ -79,7 +79,7 @@ pub(super) trait Driver {
     fn end_turn(&mut self, _host: Self::Host, _inputs: u32) {}
 
     /// Passes an input to a node at once, and carries out its outputs.
-    fn give(&mut self, host: Self::Host, input: NodeInput) {
+    fn handle_and_drain(&mut self, host: Self::Host, input: NodeInput) {
         self.processes().handle(host, input);
         self.drain(host);
     }
@@ -92,15 +92,15 @@ pub(super) trait Driver {
                 continue;
             }
             if let NodeOutput::Reply { id, .. } = &output {
-                assert!(processes.get(host).pending.remove(id), "a request has only one reply");
+                assert!(processes.process_mut(host).pending.remove(id), "a request has only one reply");
             }
-            self.carry_out(host, output);
+            self.handle_output(host, output);
         }
     }
 
     /// Lets a process do the work that is due.
-    fn turn(&mut self, host: Self::Host) {
-        let number = self.processes().get(host).number;
+    fn run_turn(&mut self, host: Self::Host) {
+        let number = self.processes().process_mut(host).number;
         let mut inputs = 0;
         while inputs < INPUTS_PER_TURN
             && let Some(work) = self.processes().take_due(host)
@@ -118,28 +118,28 @@ pub(super) trait Driver {
             inputs += 1;
         }
         let now = self.processes().now;
-        self.processes().get(host).machine.handle_timeout(now);
+        self.processes().process_mut(host).machine.handle_timeout(now);
         self.drain(host);
         self.end_turn(host, inputs);
     }
 
     /// Lets time pass until a condition holds. Returns whether it did so in time.
-    fn reaches(&mut self, within: Duration, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
-        let end = self.processes().now + within;
-        while !holds(self) {
+    fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut(&mut Self) -> bool) -> bool {
+        let end = self.processes().now + timeout;
+        while !condition(self) {
             let processes = self.processes();
             let Some((at, host)) = processes.next_turn().filter(|(at, _)| *at <= end) else {
                 processes.now = processes.now.max(end);
                 return false;
             };
             processes.now = processes.now.max(at);
-            self.turn(host);
+            self.run_turn(host);
         }
         true
     }
 
-    fn pass(&mut self, time: Duration) {
-        self.reaches(time, |_| false);
+    fn run_for(&mut self, time: Duration) {
+        self.run_until(time, |_| false);
     }
 }
 
@@ -166,7 +166,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         self.running.insert(host, process);
     }
 
-    pub(super) fn get(&mut self, host: H) -> &mut Process<M> {
+    pub(super) fn process_mut(&mut self, host: H) -> &mut Process<M> {
         self.running.get_mut(&host).expect("the host has a process")
     }
 
@@ -213,7 +213,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
 
     fn take_due(&mut self, host: H) -> Option<Work> {
         let now = self.now.as_nanos();
-        let queue = &mut self.get(host).queue;
+        let queue = &mut self.process_mut(host).queue;
         if queue.next_at()? <= now { queue.pop().map(|(_, work)| work) } else { None }
     }
 

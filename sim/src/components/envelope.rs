@@ -8,12 +8,12 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
 /// The prefix of such a request, and of its answer.
-pub(super) const MARK: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+pub(super) const PREFIX: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
 /// Tags of requests.
 pub(super) const HEALTH: u8 = 0;
 pub(super) const ENROLL: u8 = 2;
-pub(super) const ROOM_IS_BACK: u8 = 3;
+pub(super) const SPACE_IS_AVAILABLE: u8 = 3;
 pub(super) const AWAIT_APPLIED: u8 = 7;
 pub(super) const EXPORT: u8 = 11;
 pub(super) const CHANGE_POLICY: u8 = 16;
@@ -45,7 +45,7 @@ pub(super) enum ExportResult {
 
 impl ExportResult {
     pub(super) fn decode(answer: &[u8]) -> ExportResult {
-        let decoded = codec::decode_prefix::<([u8; 3], u64, ExportResult)>(&answer[MARK.len()..]);
+        let decoded = codec::decode_prefix::<([u8; 3], u64, ExportResult)>(&answer[PREFIX.len()..]);
         let ((_header, _key, result), _) = decoded.expect("the export of a state in memory does not fail");
         result
     }
@@ -60,5 +60,5 @@ pub(super) fn request(tag: u8, fields: &impl Serialize) -> Request {
 }
 
 pub(super) fn encode(tag: u8, fields: &impl Serialize) -> Bytes {
-    [MARK, &[tag], &codec::encode(fields)].concat().into()
+    [PREFIX, &[tag], &codec::encode(fields)].concat().into()
 }

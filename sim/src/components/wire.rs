@@ -28,7 +28,7 @@ pub(super) const EVERY_SOCKET: &str = "service:7000";
 /// Bytes of the IP and UDP headers of a datagram.
 const HEADER_BYTES: u64 = 28;
 /// Size of the largest packet that the link carries, in bytes.
-const MTU: u64 = 1500;
+const MTU_BYTES: u64 = 1500;
 /// Bytes that the link's queue holds in addition to what it transmits within its maximum queueing delay.
 const QUEUE_BYTES: u64 = 32 * 1024;
 
@@ -48,12 +48,12 @@ pub(super) struct Wire(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     seed: Seed,
-    began: Instant,
+    started_at: Instant,
     sockets: u64,
     mbits: u64,
     delay: Duration,
     /// Longest time for which a packet waits.
-    queue: Duration,
+    queue_delay_max: Duration,
     /// For each direction of the link, the time until which it is busy.
     busy_until: [Instant; 2],
     /// Bytes that were sent to the link.
@@ -87,7 +87,7 @@ struct Socket {
     wire: Wire,
     address: SocketAddr,
     bound: SocketAddr,
-    alarm: Mutex<Pin<Box<Sleep>>>,
+    timer: Mutex<Pin<Box<Sleep>>>,
 }
 
 /// Returns whether an address is in the far network.
@@ -96,16 +96,16 @@ fn is_far(address: SocketAddr) -> bool {
 }
 
 impl Wire {
-    pub(super) fn new(mbits: u64, round_trip: Duration, queue: Duration, seed: Seed) -> Wire {
+    pub(super) fn new(mbits: u64, round_trip: Duration, queue_delay_max: Duration, seed: Seed) -> Wire {
         let delay = round_trip / 2;
         let busy_until = [Instant::now(); 2];
         Wire(Arc::new(Mutex::new(State {
             seed,
-            began: Instant::now(),
+            started_at: Instant::now(),
             sockets: 0,
             mbits,
             delay,
-            queue,
+            queue_delay_max,
             busy_until,
             sent: SortedMap::new(),
             mailboxes: SortedMap::new(),
@@ -118,9 +118,9 @@ impl Wire {
         let mut state = lock(&self.0);
         state.sockets += 1;
         state.mailboxes.insert(address, Mailbox::default());
-        let alarm = Mutex::new(Box::pin(sleep_until(Instant::now())));
+        let timer = Mutex::new(Box::pin(sleep_until(Instant::now())));
         Environment {
-            socket: Arc::new(Socket { wire: self.clone(), address, bound, alarm }),
+            socket: Arc::new(Socket { wire: self.clone(), address, bound, timer }),
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(self.clone()),
             crypto: entropy::provider(),
@@ -146,15 +146,15 @@ impl Wire {
 
 impl Clock for Wire {
     fn now(&self) -> time::Instant {
-        time::Instant::ORIGIN + lock(&self.0).began.elapsed()
+        time::Instant::ORIGIN + lock(&self.0).started_at.elapsed()
     }
 
     fn wake_at(&self, at: time::Instant) -> Instant {
-        lock(&self.0).began + at.saturating_since(time::Instant::ORIGIN)
+        lock(&self.0).started_at + at.saturating_since(time::Instant::ORIGIN)
     }
 
     fn wall(&self) -> WallSeconds {
-        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(lock(&self.0).began.elapsed())
+        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(lock(&self.0).started_at.elapsed())
     }
 }
 
@@ -170,11 +170,11 @@ impl Resolver for Wire {
 
 impl State {
     /// Returns when a packet arrives on the other side, unless it is dropped.
-    fn cross(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
+    fn transmit(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
         let now = Instant::now();
         let time_of = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits);
         let busy_until = &mut self.busy_until[usize::from(to_far)];
-        if bytes > MTU || *busy_until > now + time_of(QUEUE_BYTES) + self.queue {
+        if bytes > MTU_BYTES || *busy_until > now + time_of(QUEUE_BYTES) + self.queue_delay_max {
             return None;
         }
         *busy_until = now.max(*busy_until) + time_of(bytes);
@@ -196,7 +196,7 @@ impl AsyncUdpSocket for Socket {
         } else {
             let near = if is_far(to) { self.address } else { to };
             *state.sent.entry(Flow { to_far: is_far(to), near_host: near.ip() }).or_default() += bytes;
-            state.cross(is_far(to), bytes)
+            state.transmit(is_far(to), bytes)
         };
         if let Some(due) = due
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
@@ -223,9 +223,9 @@ impl AsyncUdpSocket for Socket {
         mailbox.waker = Some(context.waker().clone());
         let Some((&(due, _), _)) = mailbox.arriving.first_key_value() else { return Poll::Pending };
         if Instant::now() < due {
-            let mut alarm = lock(&self.alarm);
-            alarm.as_mut().reset(due);
-            ready!(alarm.as_mut().poll(context));
+            let mut timer = lock(&self.timer);
+            timer.as_mut().reset(due);
+            ready!(timer.as_mut().poll(context));
         }
         let (_, Datagram { from, payload }) = mailbox.arriving.pop_first().expect("a datagram is due");
         let length = payload.len().min(buffers[0].len());

@@ -25,10 +25,10 @@ use crate::kit::runtime::choice::pick;
 /// Time that a message, a connection or a write takes.
 const TICK: Duration = Duration::from_millis(40);
 /// Lowest feature level at which a message has the lineage of its sender.
-const MESSAGES_STAMPED: u16 = 7;
+const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
 pub(super) struct Fleet {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     pub(super) hosts: SortedMap<u64, Host>,
     pub(super) processes: Processes<u64, Journal>,
     /// The links of each process.
@@ -41,9 +41,9 @@ pub(super) struct Fleet {
     /// Whether nodes that run on no host have sent messages.
     pub(super) has_strangers: bool,
     /// Whether the transport names the lineage of each sender as QUIC does. Below feature level 7, it always does.
-    has_streams: bool,
+    sends_lineage_in_streams: bool,
     /// The lineage that each process names in its streams.
-    stamps: SortedMap<u64, Lineage>,
+    stream_lineages: SortedMap<u64, Lineage>,
     last_command: u8,
     /// The host that is sampled more often than the others.
     favorite: u64,
@@ -51,16 +51,16 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn new(mut draws: Stream, narrates: bool) -> Fleet {
+    pub(super) fn new(mut rng: Stream, narrates: bool) -> Fleet {
         Fleet {
-            favorite: draws.between(1, 3),
-            has_streams: draws.chance(1, 2),
-            stamps: SortedMap::new(),
-            draws,
+            favorite: rng.between(1, 3),
+            sends_lineage_in_streams: rng.chance(1, 2),
+            stream_lineages: SortedMap::new(),
+            rng,
             hosts: SortedMap::new(),
             processes: Processes::new(),
             links: SortedMap::new(),
-            dns: correct_records(),
+            dns: correct_dns_records(),
             isolated: BTreeSet::new(),
             history: History::default(),
             replies: SortedMap::new(),
@@ -77,19 +77,19 @@ impl Fleet {
     }
 
     pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
-        pick(&mut self.draws, items).clone()
+        pick(&mut self.rng, items).clone()
     }
 
     /// Draws a host. It is often the same one, so that several steps concern it.
-    pub(super) fn draw_host(&mut self) -> u64 {
-        if self.draws.chance(2, 5) { self.favorite } else { self.draws.between(1, HOSTS + 1) }
+    pub(super) fn random_host(&mut self) -> u64 {
+        if self.rng.chance(2, 5) { self.favorite } else { self.rng.between(1, HOSTS + 1) }
     }
 
     /// Draws the ID of an installed node, or sometimes any low one.
-    pub(super) fn draw_node(&mut self) -> NodeId {
+    pub(super) fn random_node(&mut self) -> NodeId {
         let mut nodes: Vec<NodeId> = self.hosts.values().map(|host| host.config.id).collect();
         nodes.extend(self.hosts.get(&self.favorite).map(|host| host.config.id));
-        nodes.extend(NodeId::new(self.draws.between(1, 12)));
+        nodes.extend(NodeId::new(self.rng.between(1, 12)));
         self.pick(&nodes)
     }
 
@@ -115,7 +115,7 @@ impl Fleet {
         if durable.standing.cluster().is_none() {
             return;
         }
-        let new_id = is_independent.then(|| Seed::new(self.draws.draw()));
+        let new_id = is_independent.then(|| Seed::new(self.rng.draw()));
         if succession == Succession::Recover {
             let plan = match new_id {
                 Some(seed) => durable.survive_independently(node, wall, seed),
@@ -136,8 +136,8 @@ impl Fleet {
         backup.restore(&mut host.disk).expect("an intact backup can be restored");
     }
 
-    pub(super) fn correct_dns(&mut self) {
-        self.dns = correct_records();
+    pub(super) fn reset_dns(&mut self) {
+        self.dns = correct_dns_records();
     }
 
     /// Replaces what is installed on a host, and starts it.
@@ -160,7 +160,7 @@ impl Fleet {
         match NodeMachine::start_with(
             &options,
             config,
-            Seed::new(self.draws.draw()),
+            Seed::new(self.rng.draw()),
             durable,
             binary,
             self.processes.now,
@@ -183,32 +183,36 @@ impl Fleet {
             self.history.check_state(&process.machine);
         }
         self.links.remove(&host);
-        self.stamps.remove(&host);
+        self.stream_lineages.remove(&host);
         let links = self.links.values_mut().flat_map(|links| links.values_mut());
         for link in links.filter(|link| **link == Link::Up(host)) {
             *link = Link::Dialing;
         }
     }
 
-    pub(super) fn ask(&mut self, host: u64, from: Caller, request: Request) -> RequestId {
+    pub(super) fn send_request(&mut self, host: u64, from: Caller, request: Request) -> RequestId {
         self.narrate(host, format_args!("{from:?} asks: {request:?}"));
         let input = self.processes.request(host, from, request);
-        self.give(host, input);
+        self.handle_and_drain(host, input);
         self.processes.last_request
     }
 
     pub(super) fn propose(&mut self, host: u64) -> RequestId {
         self.last_command += 1;
-        self.ask(host, Caller::Client, Request::Propose(Proposal::Command(vec![self.last_command].into())))
+        self.send_request(
+            host,
+            Caller::Client,
+            Request::Propose(Proposal::Command(vec![self.last_command].into())),
+        )
     }
 
-    pub(super) fn pass_millis(&mut self, millis: u64) {
+    pub(super) fn run_for_millis(&mut self, millis: u64) {
         let end = self.processes.now + Duration::from_millis(millis);
         while self.processes.now < end {
             for host in self.running() {
                 self.update_links(host);
             }
-            self.pass(TICK);
+            self.run_for(TICK);
         }
         for process in self.processes.running.values() {
             self.history.check_state(&process.machine);
@@ -224,7 +228,7 @@ impl Fleet {
             };
             let own = self.node(host).id();
             if state == (LinkState::Up { node: own }) {
-                self.history.proved.insert(own);
+                self.history.self_verified.insert(own);
             }
             self.links.entry(host).or_default().insert(name.clone(), link);
             self.processes.handle(host, NodeInput::link(name, state));
@@ -246,31 +250,32 @@ impl Fleet {
     fn send(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
         let peer = self.links[&host].iter().find_map(|(name, link)| {
             let Link::Up(peer) = *link else { return None };
-            let is_meant = match to {
+            let is_recipient = match to {
                 Peer::Address(address) => address == name,
                 Peer::Node(node) => *node == self.node(peer).id(),
             };
-            is_meant.then_some(peer)
+            is_recipient.then_some(peer)
         });
         let Some(peer) = peer else { return };
         let sender = self.node(host);
-        let has_streams = self.has_streams || sender.metadata().feature_level() < MESSAGES_STAMPED;
+        let sends_lineage_in_streams =
+            self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
         let input =
             NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
-        let stamp = if has_streams { self.stamps.get(&host).copied() } else { None };
-        self.processes.schedule(peer, TICK, Work::Input(self.announcement(peer, stamp)));
+        let lineage = if sends_lineage_in_streams { self.stream_lineages.get(&host).copied() } else { None };
+        self.processes.schedule(peer, TICK, Work::Input(self.lineage_input(peer, lineage)));
         self.processes.schedule(peer, TICK, Work::Input(input));
     }
 
-    fn announcement(&self, host: u64, stamp: Option<Lineage>) -> NodeInput {
+    fn lineage_input(&self, host: u64, lineage: Option<Lineage>) -> NodeInput {
         let node = self.node(host).id();
-        Input::peer_lineage(node, stamp).into()
+        Input::peer_lineage(node, lineage).into()
     }
 
     /// Passes a message without a lineage to a node at once.
     pub(super) fn inject(&mut self, host: u64, from: NodeId, message: Message) {
-        self.processes.handle(host, self.announcement(host, None));
-        self.give(host, NodeInput::message(from, message.into()));
+        self.processes.handle(host, self.lineage_input(host, None));
+        self.handle_and_drain(host, NodeInput::message(from, message.into()));
     }
 
     /// Returns whether several hosts have this ID.
@@ -282,10 +287,11 @@ impl Fleet {
     fn resolve(&mut self, host: u64, name: PeerName) {
         let all = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let parsed = all.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));
-        let possible = parsed.filter(|found| name.as_str().starts_with("host") || !found.ip().is_loopback());
+        let possible =
+            parsed.filter(|candidate| name.as_str().starts_with("host") || !candidate.ip().is_loopback());
         let mut addresses = Vec::new();
         for address in possible {
-            if self.draws.chance(1, 3) {
+            if self.rng.chance(1, 3) {
                 addresses.push(address);
             }
         }
@@ -304,14 +310,14 @@ impl Driver for Fleet {
 
     fn poll(&mut self, host: u64) -> Option<NodeOutput> {
         self.processes.running.get_mut(&host)?.machine.poll_observed(|output| {
-            if let Output::Write(WriteBatch { standing: Some(standing), .. }) = output {
-                self.history.check_standing(&self.hosts[&host], standing);
+            if let Output::Write(WriteBatch { standing: Some(formation_state), .. }) = output {
+                self.history.check_formation_state(&self.hosts[&host], formation_state);
             }
         })
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn carry_out(&mut self, host: u64, output: NodeOutput) {
+    fn handle_output(&mut self, host: u64, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => self.send(host, &to, &message),
             NodeOutput::Dial(name) => _ = self.links.entry(host).or_default().insert(name, Link::Dialing),
@@ -320,7 +326,7 @@ impl Driver for Fleet {
             NodeOutput::Job(job) => self.processes.schedule(host, TICK, Work::Job(job)),
             NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),
             NodeOutput::Lineage(lineage) => {
-                self.stamps.insert(host, lineage);
+                self.stream_lineages.insert(host, lineage);
                 self.history.lineages.push(lineage);
             }
             NodeOutput::Reply { id, reply } => {
@@ -346,6 +352,6 @@ impl Driver for Fleet {
     }
 }
 
-fn correct_records() -> SortedMap<PeerName, u64> {
+fn correct_dns_records() -> SortedMap<PeerName, u64> {
     (1..=HOSTS).map(|host| (address(host), host)).collect()
 }

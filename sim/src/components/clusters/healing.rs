@@ -15,8 +15,8 @@ const ROUNDS: usize = 20;
 
 pub(super) fn heal(fleet: &mut Fleet) {
     fleet.isolated.clear();
-    fleet.correct_dns();
-    fleet.pass_millis(3000);
+    fleet.reset_dns();
+    fleet.run_for_millis(3000);
     let mut violation = None;
     for _ in 0..ROUNDS {
         violation = check_leaders(fleet).or_else(|| check_members(fleet));
@@ -29,11 +29,11 @@ pub(super) fn heal(fleet: &mut Fleet) {
 
 /// Each leader commits a command or yields. Of two connected clusters with different initial voters, at most one commits.
 fn check_leaders(fleet: &mut Fleet) -> Option<String> {
-    let asked: Vec<_> =
+    let proposals: Vec<_> =
         fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
-    fleet.pass_millis(2000);
+    fleet.run_for_millis(2000);
     let mut serving = Vec::new();
-    for (host, id) in asked {
+    for (host, id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
         let version = process.machine.cluster_state().rules().map_or(1, |rules| rules.version);
         match fleet.replies.get(&id) {
@@ -48,32 +48,32 @@ fn check_leaders(fleet: &mut Fleet) -> Option<String> {
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
     }
-    let mut pairs = serving.iter().flat_map(|ours| serving.iter().map(move |theirs| (*ours, *theirs)));
-    let pair = pairs.find(|(ours, theirs)| have_met(fleet, *ours, *theirs))?;
+    let mut pairs = serving.iter().flat_map(|host| serving.iter().map(move |peer| (*host, *peer)));
+    let pair = pairs.find(|(host, peer)| must_have_merged(fleet, *host, *peer))?;
     Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"))
 }
 
 /// Returns whether the nodes on two hosts belong to different clusters, and must have noticed each other.
-fn have_met(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
-    let is_linked = fleet.links[&ours].values().any(|link| *link == Link::Up(theirs));
+fn must_have_merged(fleet: &Fleet, host: u64, peer: u64) -> bool {
+    let is_linked = fleet.links[&host].values().any(|link| *link == Link::Up(peer));
     // A recovery makes the log index jump. Afterwards, a cluster may take any unknown ID for a lost member.
     let is_recovered = |host| fleet.node(host).indexes().is_some_and(|it| it.last.value() > u32::MAX.into());
     if !is_linked || fleet.has_strangers {
         return false;
     }
-    if is_recovered(ours) || is_recovered(theirs) {
+    if is_recovered(host) || is_recovered(peer) {
         return false;
     }
-    let are_different_clusters = founders(fleet, ours) != founders(fleet, theirs);
-    are_different_clusters && listens(fleet, ours, theirs) && listens(fleet, theirs, ours)
+    let are_different_clusters = initial_voters(fleet, host) != initial_voters(fleet, peer);
+    are_different_clusters && accepts_peer(fleet, host, peer) && accepts_peer(fleet, peer, host)
 }
 
 /// Returns whether a node has no reason to ignore another one.
-fn listens(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
-    let other = fleet.node(theirs).id();
-    let is_compatible = fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&theirs].binary);
-    let Some(members) = fleet.node(ours).membership() else { return false };
-    let is_excluded = is_revoked(fleet, ours, other) || members.removed().contains(&other);
+fn accepts_peer(fleet: &Fleet, host: u64, peer: u64) -> bool {
+    let other = fleet.node(peer).id();
+    let is_compatible = fleet.hosts[&host].binary.is_same_machine(&fleet.hosts[&peer].binary);
+    let Some(members) = fleet.node(host).membership() else { return false };
+    let is_excluded = is_revoked(fleet, host, other) || members.removed().contains(&other);
     is_compatible && !is_excluded && !fleet.is_duplicate(other)
 }
 
@@ -87,15 +87,17 @@ fn check_members(fleet: &Fleet) -> Option<String> {
         let Some(members) = node.membership().filter(|members| members.is_voter(node.id())) else { continue };
         let agrees = |peer: &u64| {
             let other = fleet.node(*peer);
-            let is_same_cluster =
-                other.lineage() == node.lineage() && founders(fleet, *peer) == founders(fleet, *host);
+            let is_same_cluster = other.lineage() == node.lineage()
+                && initial_voters(fleet, *peer) == initial_voters(fleet, *host);
             let is_reachable = knows_address(fleet, *host, *peer) && knows_address(fleet, *peer, *host);
-            let is_accepted = listens(fleet, *host, *peer) && !follows_other_machine(fleet, *host, *peer);
+            let is_accepted =
+                accepts_peer(fleet, *host, *peer) && !follows_other_machine(fleet, *host, *peer);
             other.membership() == Some(members) && is_same_cluster && is_reachable && is_accepted
         };
         let voters: BTreeSet<_> =
             fleet.running().into_iter().filter(agrees).map(|peer| fleet.node(peer).id()).collect();
-        if members.is_quorum(&voters) && node.standing().is_some_and(|standing| standing.leader.is_none()) {
+        if members.is_quorum(&voters) && node.standing().is_some_and(|soft_state| soft_state.leader.is_none())
+        {
             return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));
         }
     }
@@ -103,21 +105,21 @@ fn check_members(fleet: &Fleet) -> Option<String> {
 }
 
 /// Returns whether a peer follows a leader whose log a node must refuse, because it is of another state machine.
-fn follows_other_machine(fleet: &Fleet, ours: u64, peer: u64) -> bool {
-    let followed = fleet.node(peer).standing().and_then(|standing| standing.leader);
+fn follows_other_machine(fleet: &Fleet, host: u64, peer: u64) -> bool {
+    let followed = fleet.node(peer).standing().and_then(|soft_state| soft_state.leader);
     let mut leaders =
         fleet.processes.leaders().into_iter().filter(|leader| Some(fleet.node(*leader).id()) == followed);
-    leaders.any(|leader| !fleet.hosts[&ours].binary.is_same_machine(&fleet.hosts[&leader].binary))
+    leaders.any(|leader| !fleet.hosts[&host].binary.is_same_machine(&fleet.hosts[&leader].binary))
 }
 
-fn knows_address(fleet: &Fleet, ours: u64, theirs: u64) -> bool {
-    let listed = fleet.node(ours).cluster_state().directory().iter();
+fn knows_address(fleet: &Fleet, host: u64, peer: u64) -> bool {
+    let listed = fleet.node(host).cluster_state().directory().iter();
     listed
-        .filter(|(_, listing)| listing.address == address(theirs))
+        .filter(|(_, record)| record.address == address(peer))
         .map(|(node, _)| node)
-        .eq([fleet.node(theirs).id()])
+        .eq([fleet.node(peer).id()])
 }
 
-fn founders(fleet: &Fleet, host: u64) -> Option<VoterSet> {
+fn initial_voters(fleet: &Fleet, host: u64) -> Option<VoterSet> {
     fleet.node(host).status().formation.cluster().cloned()
 }

@@ -18,7 +18,7 @@ pub(super) struct History {
     /// The lineages that nodes have reported.
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.
-    pub(super) proved: BTreeSet<NodeId>,
+    pub(super) self_verified: BTreeSet<NodeId>,
     /// Each node with the voters to which it has durably pledged.
     pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
     removed: BTreeSet<NodeId>,
@@ -28,12 +28,15 @@ pub(super) struct History {
 
 impl History {
     /// Checks a bootstrap state that a node writes.
-    pub(super) fn check_standing(&mut self, host: &Host, standing: &FormationState) {
-        let FormationState::Pledged(voters) = standing else { return };
+    pub(super) fn check_formation_state(&mut self, host: &Host, formation_state: &FormationState) {
+        let FormationState::Pledged(voters) = formation_state else { return };
         let config = &host.config;
         assert_eq!(voters.voters().len(), config.peers.len() + 1, "each listed peer is another founder");
         if config.peers.is_empty() && !config.limits.address_cache_time.is_zero() {
-            assert!(self.proved.contains(&config.id), "a sole founder first reaches itself at its address");
+            assert!(
+                self.self_verified.contains(&config.id),
+                "a sole founder first reaches itself at its address"
+            );
         }
         self.pledges.insert((config.id, voters.voters().to_vec()));
     }

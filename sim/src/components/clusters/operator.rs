@@ -78,7 +78,7 @@ struct Operator<'a> {
     /// What the operator means to install on each host.
     template: Host,
     /// Percentage of the settings that differ from it.
-    mistakes: u64,
+    mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
     tokens: Tokens,
 }
@@ -88,35 +88,35 @@ pub(super) fn operate(fleet: &mut Fleet) {
     let mut actions = vec![Action::Request, Action::Join, Action::Restart(Edit::Nothing)];
     for (action, weight) in ACTIONS {
         let one_in = if matches!(action, Action::Request | Action::Enroll) { 2 } else { 3 };
-        if fleet.draws.chance(1, one_in) {
+        if fleet.rng.chance(1, one_in) {
             actions.extend(vec![action; weight]);
         }
     }
-    let template = draw_template(fleet);
-    let mistakes = fleet.pick(&[0, 0, 0, 10, 25]);
+    let template = random_template(fleet);
+    let mistake_percent = fleet.pick(&[0, 0, 0, 10, 25]);
     let mut operator =
-        Operator { fleet, template, mistakes, used_ids: BTreeSet::new(), tokens: Tokens::default() };
-    let founders = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
-    if operator.fleet.draws.chance(1, 3 * founders) {
-        let target = operator.fleet.draw_host();
+        Operator { fleet, template, mistake_percent, used_ids: BTreeSet::new(), tokens: Tokens::default() };
+    let initial_voters = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
+    if operator.fleet.rng.chance(1, 3 * initial_voters) {
+        let target = operator.fleet.random_host();
         operator.fleet.dns.insert(address(1), target);
     }
-    operator.found(1, founders);
-    for host in founders + 1..=founders + operator.fleet.draws.below(3) {
+    operator.bootstrap(1, initial_voters);
+    for host in initial_voters + 1..=initial_voters + operator.fleet.rng.below(3) {
         operator.set_up(host, operator.next_id(), [address(1)].into());
     }
-    if operator.fleet.draws.chance(1, 4) {
-        operator.found(HOSTS - 1, HOSTS);
+    if operator.fleet.rng.chance(1, 4) {
+        operator.bootstrap(HOSTS - 1, HOSTS);
         actions.push(Action::Restart(Edit::Peers));
     }
-    let calm = operator.fleet.pick(&[0, 4000, 9000]);
-    operator.fleet.pass_millis(calm);
+    let delay_millis = operator.fleet.pick(&[0, 4000, 9000]);
+    operator.fleet.run_for_millis(delay_millis);
     let mut leaderless = 0;
     for _ in 0..STEPS {
         let millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
-        operator.fleet.pass_millis(millis);
-        if operator.fleet.draws.chance(1, 8) {
-            operator.fleet.correct_dns();
+        operator.fleet.run_for_millis(millis);
+        if operator.fleet.rng.chance(1, 8) {
+            operator.fleet.reset_dns();
         }
         leaderless = if operator.fleet.processes.leaders().is_empty() { leaderless + 1 } else { 0 };
         if leaderless > LEADERLESS_STEPS_MAX {
@@ -135,12 +135,12 @@ impl Operator<'_> {
     fn act(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
         let installed: Vec<u64> = fleet.hosts.keys().copied().collect();
-        let mut host = fleet.draw_host();
+        let mut host = fleet.random_host();
         if !installed.contains(&host) {
             host = fleet.pick(&installed);
         }
         let mut contacts = fleet.processes.leaders();
-        if contacts.is_empty() || fleet.draws.chance(1, 6) {
+        if contacts.is_empty() || fleet.rng.chance(1, 6) {
             contacts = fleet.running();
         }
         if contacts.is_empty() {
@@ -148,7 +148,7 @@ impl Operator<'_> {
         }
         let contact = fleet.pick(&contacts);
         let spare = (1..=HOSTS).find(|host| !fleet.links.contains_key(host));
-        if fleet.draws.chance(1, 3) {
+        if fleet.rng.chance(1, 3) {
             fleet.propose(contact);
         }
         // That input may have ended its graceful shutdown.
@@ -161,13 +161,13 @@ impl Operator<'_> {
             (Action::Enroll, _) => self.enroll(contact),
             (Action::Strangers, _) => strangers::send(fleet, contact),
             (Action::Join, Some(spare)) => self.set_up(spare, self.next_id(), [address(contact)].into()),
-            (Action::Found, Some(spare)) => self.found(spare, spare),
+            (Action::Found, Some(spare)) => self.bootstrap(spare, spare),
             (Action::Isolate, _) if fleet.isolated.is_empty() => {
-                fleet.isolated = [host, fleet.draw_host()].into()
+                fleet.isolated = [host, fleet.random_host()].into()
             }
             (Action::Isolate, _) => fleet.isolated.clear(),
             (Action::Misdirect, _) => {
-                let target = fleet.draw_host();
+                let target = fleet.random_host();
 
                 fleet.dns.insert(address(host), target);
                 self.restart(host, Edit::Nothing);
@@ -176,20 +176,20 @@ impl Operator<'_> {
                 fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
             }
             (Action::Kill, _) => fleet.stop(host),
-            (Action::Leave, _) => fleet.give(contact, NodeInput::leave()),
+            (Action::Leave, _) => fleet.handle_and_drain(contact, NodeInput::leave()),
             (Action::Restart(edit), _) => self.restart(host, edit),
         }
     }
 
-    fn errs(&mut self) -> bool {
-        self.fleet.draws.chance(self.mistakes, 100)
+    fn makes_mistake(&mut self) -> bool {
+        self.fleet.rng.chance(self.mistake_percent, 100)
     }
 
     fn next_id(&self) -> NodeId {
         node_id(self.used_ids.last().map_or(1, |last| last.value() + 1))
     }
 
-    fn found(&mut self, first: u64, last: u64) {
+    fn bootstrap(&mut self, first: u64, last: u64) {
         for host in first..=last {
             self.set_up(
                 host,
@@ -203,7 +203,7 @@ impl Operator<'_> {
     fn enroll(&mut self, contact: u64) {
         if let Some((node, host)) = self.tokens.send(self.fleet, contact)
             && !self.used_ids.contains(&node)
-            && self.fleet.draws.chance(1, 3)
+            && self.fleet.rng.chance(1, 3)
         {
             self.set_up(host, node, [address(contact)].into());
         }
@@ -212,24 +212,29 @@ impl Operator<'_> {
     /// Installs a new node.
     fn set_up(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
         self.used_ids.insert(id);
-        let mut new = self.template.clone();
-        new.config =
-            Config { id, address: address(host), peers, votes: self.fleet.draws.chance(2, 3), ..new.config };
-        if self.errs() {
-            new.config.peers.insert(address(self.fleet.draw_host()));
+        let mut installed = self.template.clone();
+        installed.config = Config {
+            id,
+            address: address(host),
+            peers,
+            votes: self.fleet.rng.chance(2, 3),
+            ..installed.config
+        };
+        if self.makes_mistake() {
+            installed.config.peers.insert(address(self.fleet.random_host()));
         }
-        if self.errs() {
-            new.binary.rules = draw_rules(self.fleet);
+        if self.makes_mistake() {
+            installed.binary.rules = random_rules(self.fleet);
         }
-        if self.errs() {
-            new.config.partitioning =
-                if new.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
+        if self.makes_mistake() {
+            installed.config.partitioning =
+                if installed.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
         }
-        self.fleet.install(host, new);
+        self.fleet.install(host, installed);
     }
 
     fn restart(&mut self, mut host: u64, edit: Edit) {
-        let errs = self.errs();
+        let makes_mistake = self.makes_mistake();
         let fleet = &mut *self.fleet;
         let mut edited = fleet.hosts[&host].clone();
         // Without a lineage, the operator has to keep two clusters with the same initial voters apart.
@@ -237,38 +242,38 @@ impl Operator<'_> {
             fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
         match edit {
             Edit::Peers => {
-                edited.config.peers = (0..fleet.draws.below(3)).map(|_| address(fleet.draw_host())).collect()
+                edited.config.peers = (0..fleet.rng.below(3)).map(|_| address(fleet.random_host())).collect()
             }
             Edit::Binary => {
-                edited.binary.rules = draw_rules(fleet);
+                edited.binary.rules = random_rules(fleet);
                 edited.config.limits.feature_level_max = FEATURE_LEVEL;
             }
             Edit::Wipe => {
                 edited.disk = MemoryStorage::default();
-                if errs {
+                if makes_mistake {
                     edited.config.peers.clear();
                 }
-                if fleet.draws.chance(1, 2) {
-                    fleet.isolated = [host, fleet.draw_host()].into();
+                if fleet.rng.chance(1, 2) {
+                    fleet.isolated = [host, fleet.random_host()].into();
                 }
             }
             Edit::Damage => {
                 edited.disk = MemoryStorage::default();
                 let batch = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
                 edited.disk.write(&batch).expect("memory does not fail");
-                if fleet.draws.chance(1, 3) {
-                    edited.binary.rules = draw_rules(fleet);
+                if fleet.rng.chance(1, 3) {
+                    edited.binary.rules = random_rules(fleet);
                 }
             }
             Edit::Recover | Edit::Restore if has_lineage => {
                 let succession =
                     if matches!(edit, Edit::Recover) { Succession::Recover } else { Succession::Restore };
                 fleet.begin_generation(&mut edited, succession, false);
-                if fleet.draws.chance(1, 2) {
+                if fleet.rng.chance(1, 2) {
                     fleet.isolated = [host].into();
                 }
-                if fleet.draws.chance(1, 2) {
-                    host = fleet.draw_host();
+                if fleet.rng.chance(1, 2) {
+                    host = fleet.random_host();
                     edited.config.address = address(host);
                 }
             }
@@ -278,18 +283,18 @@ impl Operator<'_> {
     }
 }
 
-fn draw_template(fleet: &mut Fleet) -> Host {
+fn random_template(fleet: &mut Fleet) -> Host {
     let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
     config.timing.heartbeat_interval = Duration::from_millis(160);
     config.limits.founding_delay = Duration::from_millis(400);
-    config.limits.address_cache_time = Duration::from_secs(fleet.draws.below(2));
+    config.limits.address_cache_time = Duration::from_secs(fleet.rng.below(2));
     config.limits.replace_after = Duration::from_secs(fleet.pick(&[0, 2, 900]));
     config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
     config.limits.retained_entries = 2;
     config.limits.feature_level_max =
         fleet.pick(&[3, 4, 4, 4, 5, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
-    config.partitioning = fleet.draws.chance(1, 2).then(Partitioning::default);
-    config.gossip = fleet.draws.chance(1, 6).then(|| Gossip {
+    config.partitioning = fleet.rng.chance(1, 2).then(Partitioning::default);
+    config.gossip = fleet.rng.chance(1, 6).then(|| Gossip {
         cluster: "sim".parse().expect("a valid name"),
         address: fleet.pick(&["0.0.0.0:1", "[::]:1"]).parse().expect("a valid address"),
         seeds: BTreeSet::new(),
@@ -299,13 +304,13 @@ fn draw_template(fleet: &mut Fleet) -> Host {
     });
     Host {
         config,
-        binary: Journal { rules: draw_rules(fleet), commands: Vec::new() },
+        binary: Journal { rules: random_rules(fleet), commands: Vec::new() },
         disk: MemoryStorage::default(),
         expected_lineage: None,
     }
 }
 
-fn draw_rules(fleet: &mut Fleet) -> Rules {
+fn random_rules(fleet: &mut Fleet) -> Rules {
     match fleet.pick(&["", "other", "journal", "journal", "journal"]) {
         "" => Rules::default(),
         name => Rules::new(name, fleet.pick(&[1..=1, 1..=2, 1..=3, 2..=3])),

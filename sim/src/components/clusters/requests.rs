@@ -13,10 +13,10 @@ use super::host::address;
 use crate::components::envelope::{self, CHANGE_POLICY};
 
 pub(super) fn send(fleet: &mut Fleet, host: u64) {
-    let from = if fleet.draws.chance(1, 8) { Caller::Node(fleet.draw_node()) } else { Caller::Operator };
-    let request = draw(fleet, host);
+    let from = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node()) } else { Caller::Operator };
+    let request = random_request(fleet, host);
     let is_invalid = is_invalid(fleet, host, from, &request);
-    let id = fleet.ask(host, from, request.clone());
+    let id = fleet.send_request(host, from, request.clone());
     if is_invalid {
         let reply = fleet.replies.get(&id);
         assert!(
@@ -30,20 +30,20 @@ pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
     fleet.node(host).cluster_state().policy().check_revocations(&Caller::Node(node).into()).is_err()
 }
 
-fn draw(fleet: &mut Fleet, host: u64) -> Request {
-    let node = fleet.draw_node();
+fn random_request(fleet: &mut Fleet, host: u64) -> Request {
+    let node = fleet.random_node();
     let highest = fleet.hosts.values().map(|host| host.config.id.value()).max().unwrap_or_default();
     let next = NodeId::new(highest + 1).expect("not zero");
-    let command = match fleet.draws.below(12) {
+    let command = match fleet.rng.below(12) {
         0..=3 => {
             return Request::ChangeMembers(
-                (0..fleet.draws.between(1, 3)).map(|_| draw_step(fleet)).collect(),
+                (0..fleet.rng.between(1, 3)).map(|_| random_step(fleet)).collect(),
             );
         }
         4 | 5 => {
             let node = fleet.pick(&[node, next]);
-            let address = address(fleet.draw_host());
-            return Request::AddMember { node, address, votes: fleet.draws.chance(1, 2) };
+            let address = address(fleet.random_host());
+            return Request::AddMember { node, address, votes: fleet.rng.chance(1, 2) };
         }
         6 => return Request::HandOver { to: Some(node) },
         7 => {
@@ -64,9 +64,9 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
                 .filter(|(_, record)| record.state == NodeState::Active)
                 .map(|(node, _)| node)
                 .collect();
-            nodes.retain(|_| fleet.draws.chance(3, 4));
+            nodes.retain(|_| fleet.rng.chance(3, 4));
             let replicas = nodes.len().try_into().expect("a few");
-            let name = format!("topic{}", fleet.draws.below(3));
+            let name = format!("topic{}", fleet.rng.below(3));
             let spec = TopicSpec {
                 name,
                 replicas,
@@ -80,7 +80,7 @@ fn draw(fleet: &mut Fleet, host: u64) -> Request {
     Request::Propose(Proposal::Metadata(Box::new(command)))
 }
 
-fn draw_step(fleet: &mut Fleet) -> Step {
+fn random_step(fleet: &mut Fleet) -> Step {
     let step = fleet.pick(&[
         Step::Remove,
         Step::Remove,
@@ -90,7 +90,7 @@ fn draw_step(fleet: &mut Fleet) -> Step {
         Step::Demote,
         Step::Suspend,
     ]);
-    step(fleet.draw_node())
+    step(fleet.random_node())
 }
 
 fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool {

@@ -19,14 +19,14 @@ use crate::cluster::world::identities::node_id;
 /// The first ID that no host gets.
 const STRANGER: u64 = 1000;
 /// More nodes than a node remembers.
-const CROWD: u64 = 66;
+const FLOOD_SENDERS: u64 = 66;
 /// The temporary peers, and the addresses of the hosts.
 const LINKS_MAX: usize = 32 + 6;
 
 // The tags of the private messages.
 const CONTROL: u32 = 6;
 const OLDER_CLUSTER: u32 = 11;
-const GREETING: u32 = 65;
+const HELLO: u32 = 65;
 const SUPERSEDED: u32 = 66;
 
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ enum Kind {
 pub(super) fn send(fleet: &mut Fleet, host: u64) {
     let before = fleet.node(host).standing();
     if !fleet.has_strangers {
-        meet_other_cluster(fleet, host);
+        check_other_cluster_is_ignored(fleet, host);
     }
     fleet.has_strangers = true;
     let kind = fleet.pick(&[
@@ -56,18 +56,18 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
         Kind::Dismissal,
     ]);
     let senders = match kind {
-        Kind::Lineage if fleet.draws.chance(1, 3) => vec![fleet.node(host).id()],
+        Kind::Lineage if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
         Kind::Founders | Kind::Lineage | Kind::Heartbeat | Kind::Announcement => {
-            let count = fleet.pick(&[1, 1, 1, 1, 1, CROWD]);
+            let count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDERS]);
             (0..count).chain([0]).map(|number| node_id(STRANGER + number)).collect()
         }
-        Kind::Verdict | Kind::Superseded => vec![fleet.draw_node()],
+        Kind::Verdict | Kind::Superseded => vec![fleet.random_node()],
         Kind::Dismissal => vec![fleet.node(host).id(), node_id(STRANGER)],
     };
     fleet.narrate(host, format_args!("{kind:?} from {senders:?}"));
     let halted = fleet.node(host).status().halted;
     for from in senders {
-        let Some(message) = draw(fleet, host, from, kind) else { return };
+        let Some(message) = random_message(fleet, host, from, kind) else { return };
         fleet.inject(host, from, message);
         assert_eq!(fleet.node(host).standing(), before, "{kind:?} from {from} changes no role");
         assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
@@ -76,7 +76,7 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
 }
 
 /// A member neither admits a node that is joining another cluster, nor forgets that cluster when it is refused there.
-fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
+fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
     let from = node_id(STRANGER);
     let address = address(STRANGER);
     let cluster = VoterSet::new([from].into()).expect("not empty");
@@ -86,17 +86,17 @@ fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
     if !matches!(own, FormationState::Formed(_)) {
         return;
     }
-    let (standing, next) = if fleet.draws.chance(1, 2) {
-        let listing = Listing { address, token, votes: true };
+    let (formation_state, next) = if fleet.rng.chance(1, 2) {
+        let record = Listing { address, token, votes: true };
         (
             FormationState::Joining { cluster, token, repairs: false },
-            Message::Announce { listing, life: Life::New, proves: None },
+            Message::Announce { listing: record, life: Life::New, proves: None },
         )
     } else {
         let notice = Notice::Refused(Refusal::NotTakenIn { peer: from, reason: String::new() });
         (FormationState::Formed(cluster), Message::Notice { to, token: Token::default(), notice })
     };
-    let answer = Message::Formation(formation::Message::Answer { standing, names: None });
+    let answer = Message::Formation(formation::Message::Answer { standing: formation_state, names: None });
     fleet.inject(host, from, answer);
     let state = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
     let before = state(fleet);
@@ -104,13 +104,13 @@ fn meet_other_cluster(fleet: &mut Fleet, host: u64) {
     assert_eq!(state(fleet), before, "a node of another cluster changes neither the verdict nor the log");
 }
 
-fn draw(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Message> {
+fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Message> {
     let node = fleet.node(host);
     let to = node.id();
     let own = node.lineage();
     let term = node.standing().map(|it| it.term);
-    let leads = node.has_committed_in_its_term();
-    let founders = node.status().formation.cluster().cloned();
+    let is_leader = node.has_committed_in_its_term();
+    let initial_voters = node.status().formation.cluster().cloned();
     let dialed = address(host);
     let address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
@@ -118,35 +118,39 @@ fn draw(fleet: &mut Fleet, host: u64, from: NodeId, kind: Kind) -> Option<Messag
     Some(match kind {
         Kind::Founders => {
             let formed = FormationState::Formed(VoterSet::new([from].into())?);
-            let standing =
-                if term.is_none() && fleet.draws.chance(1, 2) { FormationState::Fresh } else { formed };
-            Message::Formation(formation::Message::Greeting { standing, names: None, address })
+            let formation_state =
+                if term.is_none() && fleet.rng.chance(1, 2) { FormationState::Fresh } else { formed };
+            Message::Formation(formation::Message::Greeting {
+                standing: formation_state,
+                names: None,
+                address,
+            })
         }
         Kind::Lineage => {
             lineages.retain(|lineage| Some(*lineage) != own);
             let lineage = fleet.pick(&lineages);
-            let origin = fleet.draws.below(3);
-            let founders = fleet.pick(&[None, founders]);
+            let origin = fleet.rng.below(3);
+            let initial_voters = fleet.pick(&[None, initial_voters]);
             let is_answer = false;
             let knows_recipient = true;
             extension(
                 from,
-                GREETING,
-                &(lineage, origin, founders, address, dialed, is_answer, knows_recipient),
+                HELLO,
+                &(lineage, origin, initial_voters, address, dialed, is_answer, knows_recipient),
             )
         }
         // Only a leader knows all members.
-        Kind::Heartbeat if !leads => return None,
+        Kind::Heartbeat if !is_leader => return None,
         Kind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
-            let to = if fleet.draws.chance(1, 100) { from } else { to };
+            let to = if fleet.rng.chance(1, 100) { from } else { to };
             Message::Raft(raft::Message { to, term: term?.next(), body })
         }
         Kind::Announcement => {
-            let listing = Listing { address, token: Token::default(), votes: true };
-            Message::Announce { listing, life: Life::Member, proves: None }
+            let record = Listing { address, token: Token::default(), votes: true };
+            Message::Announce { listing: record, life: Life::Member, proves: None }
         }
-        Kind::Verdict => extension(from, OLDER_CLUSTER, &(fleet.draw_node(), fleet.draws.chance(1, 2))),
+        Kind::Verdict => extension(from, OLDER_CLUSTER, &(fleet.random_node(), fleet.rng.chance(1, 2))),
         Kind::Superseded => {
             lineages.retain(|lineage| own.is_none_or(|own| *lineage == own || !lineage.continues(&own)));
             extension(from, SUPERSEDED, &fleet.pick(&lineages))

@@ -13,7 +13,7 @@ use super::host::address;
 use super::marks::Mark;
 use super::requests::is_revoked;
 use crate::cluster::checkers::model::tokens::{Change, JoiningNode, Key};
-use crate::components::envelope::{self, ENROLL, MARK};
+use crate::components::envelope::{self, ENROLL, PREFIX};
 
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
@@ -65,12 +65,12 @@ impl Tokens {
     pub(super) fn send(&mut self, fleet: &mut Fleet, contact: u64) -> Option<(NodeId, u64)> {
         // A joining node often applies again from the same host.
         let host = match self.last_host {
-            Some(host) if fleet.draws.chance(1, 2) => host,
-            _ => fleet.draw_host(),
+            Some(host) if fleet.rng.chance(1, 2) => host,
+            _ => fleet.random_host(),
         };
         self.last_host = Some(host);
-        let request = if self.created_at.contains(&contact) || fleet.draws.chance(1, 3) {
-            draw(fleet, host)
+        let request = if self.created_at.contains(&contact) || fleet.rng.chance(1, 3) {
+            random_request(fleet, host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
             Request::Change(Change::Create {
@@ -80,10 +80,10 @@ impl Tokens {
                 lifetime,
             })
         };
-        let mut response = ask(fleet, contact, &request)?;
+        let mut response = send_request(fleet, contact, &request)?;
         if response == Response::Pending {
-            fleet.pass_millis(240);
-            response = ask(fleet, contact, &request)?;
+            fleet.run_for_millis(240);
+            response = send_request(fleet, contact, &request)?;
         }
         if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
             self.created_at.insert(contact);
@@ -94,21 +94,21 @@ impl Tokens {
     }
 }
 
-fn draw(fleet: &mut Fleet, host: u64) -> Request {
-    let node = fleet.draw_node().value();
+fn random_request(fleet: &mut Fleet, host: u64) -> Request {
+    let node = fleet.random_node().value();
     let key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
     let replaces = fleet.pick(&[None, Some(node), Some(node)]);
-    let newcomer = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
-    match fleet.draws.below(40) {
+    let joiner = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
+    match fleet.rng.below(40) {
         0 => Request::Change(Change::Revoke(fleet.pick(&["01000000", "unknown"]).to_owned())),
-        1 => Request::Change(Change::Admit(node, newcomer)),
+        1 => Request::Change(Change::Admit(node, joiner)),
         2 | 3 => Request::Change(Change::Certify(node, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])])),
         4 => Request::Tokens,
         5..=7 => Request::Uncertified,
-        8..=10 => Request::Admit(newcomer),
-        11 | 12 => Request::AdmitProved(newcomer, vec![7; 64]),
-        13..=22 => Request::Preview(newcomer),
-        _ => Request::AdmitProved(newcomer, proof()),
+        8..=10 => Request::Admit(joiner),
+        11 | 12 => Request::AdmitProved(joiner, vec![7; 64]),
+        13..=22 => Request::Preview(joiner),
+        _ => Request::AdmitProved(joiner, proof()),
     }
 }
 
@@ -117,10 +117,10 @@ fn proof() -> Vec<u8> {
 }
 
 /// Returns the checked response, or `None` if the node rejects the request.
-fn ask(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
-    let id = fleet.ask(host, Caller::Operator, envelope::request(ENROLL, request));
+fn send_request(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
+    let id = fleet.send_request(host, Caller::Operator, envelope::request(ENROLL, request));
     let Reply::Answer { answer, .. } = fleet.replies.get(&id)? else { return None };
-    let (response, _) = codec::decode_prefix(&answer[MARK.len()..]).expect("a response can be decoded");
+    let (response, _) = codec::decode_prefix(&answer[PREFIX.len()..]).expect("a response can be decoded");
     let node = fleet.node(host);
     let level = node.metadata().feature_level();
     let is_valid = match request {
@@ -129,7 +129,7 @@ fn ask(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
         Request::Change(Change::Admit(..)) => false,
         Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
         Request::Admit(_) => level < PROOF_LEVEL,
-        Request::AdmitProved(_, given) => *given == proof(),
+        Request::AdmitProved(_, signature) => *signature == proof(),
         Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
     };
     let is_refused = matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);

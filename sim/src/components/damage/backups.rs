@@ -25,12 +25,12 @@ use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
 
 const HEADER_BYTES: usize = 12;
-const PIECE_HEADER_BYTES: usize = 16;
+const CHUNK_HEADER_BYTES: usize = 16;
 const WALL: WallSeconds = WallSeconds(200_000_000);
 
 /// A chunk of a backup, with the encoding of the library's private type.
 #[derive(serde::Deserialize, serde::Serialize)]
-enum Piece {
+enum Chunk {
     Head(Box<Head>),
     Part(Vec<Change>),
     End(u64),
@@ -53,7 +53,7 @@ struct Head {
 
 /// What happens to a backup before it is restored. The last two keep its checksums valid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Fate {
+enum Corruption {
     Intact,
     Flipped,
     Truncated,
@@ -71,13 +71,13 @@ pub(super) fn play<S: Storage>(
     let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
     assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
     let folder = SimFolder::default();
-    let is_taken = run.choices.chance(1, 4);
-    if is_taken {
+    let name_exists = run.rng.chance(1, 4);
+    if name_exists {
         folder.create("backup").expect("the disk is intact");
     }
     let strict = back_up_to(&mut open()?, &owner(), &folder, "backup");
-    assert_eq!(strict.is_err(), has_gaps || is_taken, "a backup that accepts no gaps returns {strict:?}");
-    assert_eq!(folder.has("backup"), is_taken || !has_gaps, "only a complete backup gets its name");
+    assert_eq!(strict.is_err(), has_gaps || name_exists, "a backup that accepts no gaps returns {strict:?}");
+    assert_eq!(folder.has("backup"), name_exists || !has_gaps, "only a complete backup gets its name");
 
     let mut file = Vec::new();
     let report = back_up_with(&mut open()?, None, &owner(), OnGap::Continue, &mut file)
@@ -95,29 +95,38 @@ fn resume(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>,
 }
 
 fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
-    let fates = [Fate::Intact, Fate::Flipped, Fate::Truncated, Fate::PieceMissing, Fate::ChangesForged];
-    let fate = *pick(&mut run.choices, &fates);
-    let is_of_cluster = run.choices.chance(1, 4);
-    let file = copy(&mut run.choices, intact, fate, is_of_cluster);
-    let node = *pick(&mut run.choices, &[1, 1, 1, 1, 2, 3]);
+    let corruptions = [
+        Corruption::Intact,
+        Corruption::Flipped,
+        Corruption::Truncated,
+        Corruption::PieceMissing,
+        Corruption::ChangesForged,
+    ];
+    let corruption = *pick(&mut run.rng, &corruptions);
+    let is_of_cluster = run.rng.chance(1, 4);
+    let file = corrupted_copy(&mut run.rng, intact, corruption, is_of_cluster);
+    let node = *pick(&mut run.rng, &[1, 1, 1, 1, 2, 3]);
     let cluster =
-        if run.choices.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
+        if run.rng.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
     let may_restore = cluster == owner().cluster && (node == 1 || (node == 2 && is_of_cluster));
     let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
-    run.narrate(format_args!("{target:?} restores a backup: {fate:?}, of a cluster: {is_of_cluster}"));
+    run.narrate(format_args!("{target:?} restores a backup: {corruption:?}, of a cluster: {is_of_cluster}"));
 
-    let is_damaged = matches!(fate, Fate::Flipped | Fate::Truncated);
+    let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
     let is_verified = Backup::read(&file[..]).and_then(Backup::verify).is_ok();
-    assert!(fate == Fate::PieceMissing || is_verified != is_damaged, "`verify` misjudges a backup: {fate:?}");
+    assert!(
+        corruption == Corruption::PieceMissing || is_verified != is_damaged,
+        "`verify` misjudges a backup: {corruption:?}"
+    );
     let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(WALL));
     let Ok(backup) = open(&file) else {
-        assert!(fate != Fate::Intact || !may_restore, "an intact backup cannot be opened");
+        assert!(corruption != Corruption::Intact || !may_restore, "an intact backup cannot be opened");
         return;
     };
     assert!(may_restore, "{target:?} can restore the backup of another node");
 
     let disk = SimFolder::default();
-    let is_vacant = occupy(&mut run.choices, &disk).expect("the disk is intact");
+    let is_vacant = populate_directory(&mut run.rng, &disk).expect("the disk is intact");
     let result = backup.restore_to(&disk, |folder| resume(folder, &target));
     assert_eq!(
         matches!(result, Err(BackupError::NotEmpty { .. })),
@@ -133,7 +142,10 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
         result.is_ok(),
         "a preview misleads: {result:?}"
     );
-    assert!(fate == Fate::ChangesForged || result.is_ok() == (fate == Fate::Intact), "{fate:?}: {result:?}");
+    assert!(
+        corruption == Corruption::ChangesForged || result.is_ok() == (corruption == Corruption::Intact),
+        "{corruption:?}: {result:?}"
+    );
     let started = open_or_quarantine(&disk, |folder| resume(folder, &target));
     if result.is_err() {
         assert!(
@@ -152,26 +164,29 @@ fn restore(run: &mut Run, intact: &[u8], batches: &Batches) {
     let restored = read_logs(&mut store, &found.logs).expect("a restored store is readable");
     // The metadata of this cluster has no partitions.
     let expected = if is_of_cluster { &[] } else { &batches[..] };
-    assert!(fate == Fate::ChangesForged || restored == expected, "a restore yields other batches");
+    assert!(
+        corruption == Corruption::ChangesForged || restored == expected,
+        "a restore yields other batches"
+    );
     run.marks.add(Mark::Restored, 1);
 }
 
 /// Puts drawn files into a directory. Returns whether it still counts as vacant.
-fn occupy(choices: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
+fn populate_directory(rng: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
     let mut is_vacant = true;
-    if choices.chance(1, 2) {
+    if rng.chance(1, 2) {
         let mut store = resume(disk.attach(), &owner())?;
         assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
-        if choices.chance(1, 2) {
+        if rng.chance(1, 2) {
             store.write(&Durable::founding_record(owner().node))?;
         }
-        if choices.chance(1, 4) {
+        if rng.chance(1, 4) {
             store.write(&WriteBatch { boot: Some(BootId::new(1)), ..WriteBatch::default() })?;
             is_vacant = false;
         }
     }
-    if choices.chance(1, 3) {
-        let name = *pick(choices, &["lock", "lost+found", "notes.txt", "checkpoint"]);
+    if rng.chance(1, 3) {
+        let name = *pick(rng, &["lock", "lost+found", "notes.txt", "checkpoint"]);
         disk.create(name)?;
         is_vacant &= matches!(name, "lock" | "lost+found");
     }
@@ -180,52 +195,52 @@ fn occupy(choices: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
 }
 
 /// Returns a copy of a node's backup with this damage.
-fn copy(choices: &mut Stream, intact: &[u8], fate: Fate, is_of_cluster: bool) -> Vec<u8> {
+fn corrupted_copy(rng: &mut Stream, intact: &[u8], corruption: Corruption, is_of_cluster: bool) -> Vec<u8> {
     let (header, mut rest) = intact.split_at(HEADER_BYTES);
-    let mut pieces = Vec::new();
-    while let Some(body) = rest.get(PIECE_HEADER_BYTES..) {
-        let (mut piece, used) = codec::decode_prefix(body).expect("the backup is intact");
-        if fate == Fate::ChangesForged
-            && let Piece::Part(changes) = &mut piece
+    let mut chunks = Vec::new();
+    while let Some(body) = rest.get(CHUNK_HEADER_BYTES..) {
+        let (mut chunk, used) = codec::decode_prefix(body).expect("the backup is intact");
+        if corruption == Corruption::ChangesForged
+            && let Chunk::Part(changes) = &mut chunk
         {
-            forge(choices, changes);
+            forge(rng, changes);
         }
-        pieces.push(piece);
+        chunks.push(chunk);
         rest = &body[used..];
     }
     if is_of_cluster {
-        let Piece::Head(head) = &pieces[0] else { panic!("the backup of a node begins with its head") };
+        let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };
         let Head { snapshot, entries, .. } = (**head).clone();
-        pieces.splice(..0, [Piece::OfCluster, Piece::Snapshot(snapshot.state)]);
+        chunks.splice(..0, [Chunk::OfCluster, Chunk::Snapshot(snapshot.state)]);
         assert!(entries.is_empty(), "the last snapshot covers all entries");
-        pieces.insert(pieces.len() - 1, Piece::Copied(Vec::new(), Vec::new()));
+        chunks.insert(chunks.len() - 1, Chunk::Copied(Vec::new(), Vec::new()));
     }
-    if fate == Fate::PieceMissing {
-        pieces.remove(below(choices, pieces.len()));
+    if corruption == Corruption::PieceMissing {
+        chunks.remove(below(rng, chunks.len()));
     }
     // The checksums begin with the number of the format, minus one.
     let mut file = header.to_vec();
     let mut checksum = u64::from(header[8] - 1);
-    for body in pieces.iter().map(codec::encode) {
+    for body in chunks.iter().map(codec::encode) {
         checksum = xxh3_64_with_seed(&body, checksum);
         file.extend(to_u64(body.len()).to_le_bytes());
         file.extend(checksum.to_le_bytes());
         file.extend(body);
     }
-    let end = *pick(choices, &[HEADER_BYTES + PIECE_HEADER_BYTES, file.len()]);
-    let at = below(choices, end);
-    match fate {
-        Fate::Flipped => file[at] ^= 1 << choices.below(8),
-        Fate::Truncated => file.truncate(at),
-        Fate::Intact | Fate::PieceMissing | Fate::ChangesForged => {}
+    let end = *pick(rng, &[HEADER_BYTES + CHUNK_HEADER_BYTES, file.len()]);
+    let at = below(rng, end);
+    match corruption {
+        Corruption::Flipped => file[at] ^= 1 << rng.below(8),
+        Corruption::Truncated => file.truncate(at),
+        Corruption::Intact | Corruption::PieceMissing | Corruption::ChangesForged => {}
     }
     file
 }
 
-fn forge(choices: &mut Stream, changes: &mut Vec<Change>) {
-    let other = below(choices, changes.len());
-    let at = if choices.chance(1, 2) { other.min(1) } else { below(choices, changes.len()) };
-    match (choices.below(3), &mut changes[at].what) {
+fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
+    let other = below(rng, changes.len());
+    let at = if rng.chance(1, 2) { other.min(1) } else { below(rng, changes.len()) };
+    match (rng.below(3), &mut changes[at].what) {
         (0, What::Append(batch)) => batch.count = 0,
         (1, _) => changes.swap(at, other),
         _ => _ = changes.remove(at),

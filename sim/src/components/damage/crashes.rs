@@ -28,22 +28,23 @@ pub(super) fn play(run: &mut Run, disk: &SimFolder) {
     if layout::names(disk, "log-").len() > SEGMENTS_MAX {
         return;
     }
-    let append = Operation::Append { bytes: 4096 << run.probes.below(3) };
-    let write = *pick(&mut run.probes, &[Operation::Advance, Operation::Install, append, append]);
+    let append = Operation::Append { bytes: 4096 << run.probe_rng.below(3) };
+    let write = *pick(&mut run.probe_rng, &[Operation::Advance, Operation::Install, append, append]);
     let mut history = run.history.clone();
     history.life.take_saved();
-    interrupt(run, disk, &history, &[write, Operation::Tidy]).expect("a crash does not damage a store");
+    crash_at_each_point(run, disk, &history, &[write, Operation::Tidy])
+        .expect("a crash does not damage a store");
 }
 
 /// Crashes at each point of the first operation, and continues from each result with the other operations.
-fn interrupt(
+fn crash_at_each_point(
     run: &mut Run,
     disk: &SimFolder,
     history: &History,
     operations: &[Operation],
 ) -> Result<(), StorageError> {
     let Some((operation, later)) = operations.split_first() else { return Ok(()) };
-    lose_segment(run, disk, history);
+    check_missing_segment(run, disk, history);
     for point in 0.. {
         let copy = disk.duplicate();
         let mut history = history.clone();
@@ -58,17 +59,17 @@ fn interrupt(
         if point > copy.pending() {
             break;
         }
-        let cut = *pick(&mut run.probes, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        let cut = *pick(&mut run.probe_rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
         run.narrate(format_args!("{operation:?} on a copy ends after {point} changes: {cut:?}"));
-        copy.cut_after(point, cut, &mut run.probes);
+        copy.cut_after(point, cut, &mut run.probe_rng);
         history.check_start(&resume(ReadOnly(copy.attach()))?.recover()?);
-        interrupt(run, &copy, &history, later)?;
+        crash_at_each_point(run, &copy, &history, later)?;
     }
     Ok(())
 }
 
 /// Checks that a store without one of its earlier segments is rejected, unless it no longer needs that segment.
-fn lose_segment(run: &Run, disk: &SimFolder, history: &History) {
+fn check_missing_segment(run: &Run, disk: &SimFolder, history: &History) {
     for name in layout::names(disk, "log-").iter().rev().skip(1) {
         run.narrate(format_args!("a copy loses {name}"));
         let copy = disk.duplicate();

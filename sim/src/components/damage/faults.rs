@@ -80,48 +80,52 @@ pub(super) struct Faults {
     pub(super) kinds: Vec<Fault>,
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
-    pub(super) worst: Severity,
+    pub(super) worst_severity: Severity,
     pub(super) files: SortedMap<String, Vec<Fault>>,
 }
 
 impl Faults {
     /// Checks that the damage explains the error of an operation that may report damage of this severity.
-    pub(super) fn excuse(&self, error: &StorageError, severity: Severity) {
+    pub(super) fn assert_explains(&self, error: &StorageError, severity: Severity) {
         let is_foreign = error.needs_correction() && self.kinds.contains(&Fault::Foreign);
         let is_damage = is_foreign || matches!(error, StorageError::Damaged { .. });
         let needed = if is_damage { severity } else { Severity::Files };
-        assert!(self.worst >= needed, "damage of severity {:?} costs {needed:?}: {error}", self.worst);
+        assert!(
+            self.worst_severity >= needed,
+            "damage of severity {:?} costs {needed:?}: {error}",
+            self.worst_severity
+        );
     }
 
     /// Damages a file. It spares the `newest` segment from `tail` on, because damage to the last write looks like a crash.
     pub(super) fn inflict(&mut self, run: &mut Run, disk: &SimFolder, newest: &str, tail: usize) {
-        let fault = *pick(&mut run.choices, &self.kinds);
-        let Some((name, at)) = aim(run, disk, fault) else { return };
+        let fault = *pick(&mut run.rng, &self.kinds);
+        let Some((name, at)) = random_target(run, disk, fault) else { return };
         let Some(old) = disk.content(&name) else { return };
         let end = if name == newest { tail } else { old.len() };
         if at >= end || (name == newest && fault.severity() == Severity::Files) {
             return;
         }
-        let choices = &mut run.choices;
+        let rng = &mut run.rng;
         let write = |bytes: &[u8]| layout::overwrite(disk, &name, at, &bytes[..bytes.len().min(end - at)]);
         match fault {
-            Fault::PayloadBit | Fault::Bit => write(&[old[at] ^ (1 << choices.below(8))]),
+            Fault::PayloadBit | Fault::Bit => write(&[old[at] ^ (1 << rng.below(8))]),
             Fault::Payload | Fault::HeaderByte => write(&[!old[at]]),
             Fault::Header => write(&[0x5a; RECORD_HEADER_BYTES]),
-            Fault::Zeros => write(&vec![0; 1 << choices.below(14)]),
-            Fault::Misdirected => write(&old[below(choices, old.len())..]),
+            Fault::Zeros => write(&vec![0; 1 << rng.below(14)]),
+            Fault::Misdirected => write(&old[below(rng, old.len())..]),
             Fault::Foreign => {
                 let Some(mut header) = old.get(..SEGMENT_HEADER_BYTES - 4).map(<[u8]>::to_vec) else {
                     return;
                 };
                 // The format, or the owner.
-                header[*pick(choices, &[8, 32])] ^= 1;
+                header[*pick(rng, &[8, 32])] ^= 1;
                 header.extend(layout::crc32c(&header));
                 write(&header);
             }
             Fault::Swapped => {
                 let others = layout::names(disk, "log-");
-                write(&disk.content(pick(choices, &others).as_str()).unwrap_or_default());
+                write(&disk.content(pick(rng, &others).as_str()).unwrap_or_default());
             }
             Fault::Sector => disk.lose_sector(&name, at),
             Fault::Shortened => {
@@ -133,47 +137,47 @@ impl Faults {
         disk.settle();
         run.narrate(format_args!("{fault:?} at byte {at} of {name}"));
         if name != "checkpoint" {
-            self.note(name, fault);
+            self.record_fault(name, fault);
         }
     }
 
-    fn note(&mut self, name: String, fault: Fault) {
+    fn record_fault(&mut self, name: String, fault: Fault) {
         let all = self.files.entry(name).or_default();
         all.push(fault);
         let is_in_payloads = all.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));
-        let together = match all[..] {
+        let combined = match all[..] {
             [Fault::PayloadBit | Fault::HeaderByte] => Severity::Harmless,
             _ if is_in_payloads && !self.lacks_seals => Severity::Records,
             _ => Severity::Store,
         };
-        self.worst = self.worst.max(together).max(fault.severity());
+        self.worst_severity = self.worst_severity.max(combined).max(fault.severity());
     }
 }
 
 /// Draws the file and the offset of a fault.
-fn aim(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(String, usize)> {
-    let choices = &mut run.choices;
+fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(String, usize)> {
+    let rng = &mut run.rng;
     if matches!(fault, Fault::PayloadBit | Fault::Payload) {
         let live = run.history.live();
-        let (_, batch) = live.get(below(choices, live.len().max(1)))?;
+        let (_, batch) = live.get(below(rng, live.len().max(1)))?;
         let (name, start) = disk.locate(&batch.records, 0)?;
-        return Some((name, start + below(choices, batch.records.len())));
+        return Some((name, start + below(rng, batch.records.len())));
     }
-    let part = *pick(choices, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
+    let part = *pick(rng, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
     let mut names = layout::names(disk, "");
     names.retain(|name| name.contains(part) && !name.starts_with("damaged"));
-    let name = names.get(below(choices, names.len().max(1)))?.clone();
+    let name = names.get(below(rng, names.len().max(1)))?.clone();
     let bytes = disk.content(&name)?;
     let records = layout::records(&bytes);
-    let record = records.get(below(choices, records.len() + 1));
+    let record = records.get(below(rng, records.len() + 1));
     let at = match (fault, record) {
         (Fault::HeaderByte, _) if records.is_empty() || part != "log-" => return None,
-        (Fault::HeaderByte, Some(record)) => record.start + below(choices, RECORD_HEADER_BYTES),
-        (Fault::HeaderByte, None) => below(choices, SEGMENT_HEADER_BYTES),
+        (Fault::HeaderByte, Some(record)) => record.start + below(rng, RECORD_HEADER_BYTES),
+        (Fault::HeaderByte, None) => below(rng, SEGMENT_HEADER_BYTES),
         (Fault::Foreign | Fault::Swapped, _) => 0,
         (Fault::Header, Some(record)) => record.start,
-        (_, Some(record)) => record.start + below(choices, record.len()),
-        (_, None) => below(choices, bytes.len().max(1)) >> *pick(choices, &[0, 8]),
+        (_, Some(record)) => record.start + below(rng, record.len()),
+        (_, None) => below(rng, bytes.len().max(1)) >> *pick(rng, &[0, 8]),
     };
     Some((name, at))
 }

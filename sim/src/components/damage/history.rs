@@ -26,17 +26,17 @@ pub(super) type Batches = Vec<(PartitionId, Batch)>;
 pub(super) struct History {
     pub(super) life: Life,
     /// The state before the last write, while a crash can undo that write.
-    pub(super) before: Option<Life>,
+    pub(super) before_last_write: Option<Life>,
     /// Every batch that was ever appended, as its leader wrote it.
     pub(super) written: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     epoch: LeaderEpoch,
 }
 
 impl History {
-    pub(super) fn new(choices: Stream) -> History {
+    pub(super) fn new(rng: Stream) -> History {
         History {
-            life: Life::of(choices),
-            before: None,
+            life: Life::of(rng),
+            before_last_write: None,
             written: SortedMap::new(),
             epoch: LeaderEpoch::new(1),
         }
@@ -67,7 +67,7 @@ impl History {
             }
         }
         let step = Step::Write(batch);
-        self.before = Some(self.life.clone());
+        self.before_last_write = Some(self.life.clone());
         self.life.done(&step);
         carry_out(store, &step)
     }
@@ -109,7 +109,7 @@ impl History {
 
     /// Checks what a start has found, and undoes the last write if a crash has lost it.
     pub(super) fn check_start(&mut self, found: &Durable) {
-        if let Some(before) = self.before.take()
+        if let Some(before) = self.before_last_write.take()
             && !self.matches(found)
         {
             self.life = before;

@@ -25,11 +25,11 @@ pub(super) fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageE
 /// Runs a drawn tool on a copy of the directory.
 pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let copy = disk.duplicate();
-    if run.choices.chance(1, 3) {
+    if run.rng.chance(1, 3) {
         layout::remove(&copy, "checkpoint");
     }
     run.narrate(format_args!("an operator inspects {:?}", layout::names(&copy, "")));
-    let result = match run.choices.below(5) {
+    let result = match run.rng.below(5) {
         0 => return salvage(run, &copy, faults, ""),
         1 => return start_on_partial_copy(run, &copy),
         2 => SegmentStorage::open(ReadOnly(copy), &owner(), 0).and_then(|mut store| store.recover()).map(
@@ -40,7 +40,7 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
         _ => verify(run, copy),
     };
     if let Err(error) = result {
-        faults.excuse(&error, Severity::Records);
+        faults.assert_explains(&error, Severity::Records);
     }
 }
 
@@ -59,14 +59,14 @@ fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
 fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
     let segments = layout::names(copy, "log-");
-    for name in &segments[..=below(&mut run.choices, segments.len())] {
+    for name in &segments[..=below(&mut run.rng, segments.len())] {
         layout::remove(copy, name);
     }
     let snapshots = layout::names(copy, "snapshot-");
     if snapshots.is_empty() {
         return;
     }
-    if !layout::names(copy, "spare-").is_empty() && run.choices.chance(1, 4) {
+    if !layout::names(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
         for name in snapshots {
             layout::remove(copy, &name);
         }
@@ -83,18 +83,18 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
         Ok(salvage) => salvage,
         Err(StorageError::Open { .. }) => {
             for name in layout::names(disk, &format!("{prefix}log-")) {
-                let is_damaged =
-                    faults.worst >= Severity::Sectors || faults.files.contains_key(&name[prefix.len()..]);
+                let is_damaged = faults.worst_severity >= Severity::Sectors
+                    || faults.files.contains_key(&name[prefix.len()..]);
                 let is_empty = layout::records(&disk.content(&name).unwrap_or_default()).is_empty();
                 assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
             return;
         }
-        Err(error) => return faults.excuse(&error, Severity::Store),
+        Err(error) => return faults.assert_explains(&error, Severity::Store),
     };
     let found = match read_all(&mut salvage) {
         Ok(found) => found,
-        Err(error) => return faults.excuse(&error, Severity::Store),
+        Err(error) => return faults.assert_explains(&error, Severity::Store),
     };
     for (partition, batch) in &found {
         let written = &run.history.written[&(*partition, batch.epoch, batch.first)];
@@ -106,7 +106,7 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
         }
     }
     assert!(
-        faults.worst > Severity::Harmless || found == run.history.live(),
+        faults.worst_severity > Severity::Harmless || found == run.history.live(),
         "a salvage loses intact batches"
     );
     run.marks.add(Mark::Salvaged, (salvage.lost_writes() > 0).into());
@@ -115,10 +115,10 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
 /// Checks that a rejected store never passes for a fresh or an older one, even if its quarantine is interrupted.
 pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     disk.settle();
-    let is_interrupted = run.choices.chance(1, 3);
+    let is_interrupted = run.rng.chance(1, 3);
     if is_interrupted && resume(disk.attach()).is_err_and(|error| !error.needs_correction()) {
         quarantine_store(&disk.attach()).expect("the directory is writable");
-        disk.cut(Cut::Torn, &mut run.choices);
+        disk.cut(Cut::Torn, &mut run.rng);
         let was_begun = is_being_quarantined(&disk.attach());
         let mut failing = disk.disk_faults();
         failing.fails_next_sync = true;
@@ -144,12 +144,12 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 
 /// Backs up the store, or what a salvage finds in it, and restores the backup.
 pub(super) fn back_up(run: &mut Run, disk: &SimFolder, faults: &Faults) {
-    let result = if faults.worst <= Severity::Records && run.choices.chance(1, 3) {
+    let result = if faults.worst_severity <= Severity::Records && run.rng.chance(1, 3) {
         backups::play(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), ""))
     } else {
         backups::play(run, || resume(ReadOnly(disk.attach())))
     };
     if let Err(error) = result {
-        faults.excuse(&error, Severity::Store);
+        faults.assert_explains(&error, Severity::Store);
     }
 }

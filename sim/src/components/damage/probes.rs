@@ -15,11 +15,11 @@ use crate::kit::runtime::choice::{below, pick};
 
 /// Runs a drawn probe, if the store is intact.
 pub(super) fn play(run: &mut Run, disk: &SimFolder, faults: &Faults) {
-    if faults.worst > Severity::Harmless {
+    if faults.worst_severity > Severity::Harmless {
         return;
     }
     let copy = disk.duplicate();
-    let result = match run.probes.below(4) {
+    let result = match run.probe_rng.below(4) {
         0 => end_at_gap(&copy),
         1 => decay_under_salvage(run, &copy),
         _ => scrub_failing_disk(run, &copy),
@@ -44,7 +44,7 @@ fn end_at_gap(copy: &SimFolder) -> Result<(), StorageError> {
 fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
     let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), "")?;
     let names = layout::names(copy, "log-");
-    garble(run, copy, &names);
+    corrupt_record(run, copy, &names);
     match read_all(&mut salvage) {
         Ok(found) => assert!(found == run.history.live(), "a salvage returns damaged records"),
         Err(StorageError::Damaged { .. }) => {}
@@ -55,7 +55,7 @@ fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErr
 
 /// Checks that a scrub reports a failed write, and that it keeps the intact batches on a full disk.
 fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
-    let is_full = run.probes.chance(1, 2);
+    let is_full = run.probe_rng.chance(1, 2);
     if is_full {
         for name in layout::names(copy, "spare-") {
             layout::remove(copy, &name);
@@ -65,8 +65,8 @@ fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErro
     let mut store = resume(copy.attach())?;
     copy.settle();
     let names = layout::names(copy, "log-");
-    garble(run, copy, &names);
-    garble(run, copy, &names[names.len() - 1..]);
+    corrupt_record(run, copy, &names);
+    corrupt_record(run, copy, &names[names.len() - 1..]);
     let mut failing = copy.disk_faults();
     failing.fails_next_sync = !is_full;
     copy.set_disk_faults(failing);
@@ -80,11 +80,11 @@ fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErro
 }
 
 /// Overwrites the second half of a gap, or all but the header of a record, in one of these files.
-fn garble(run: &mut Run, copy: &SimFolder, names: &[String]) {
-    let name = pick(&mut run.probes, names);
+fn corrupt_record(run: &mut Run, copy: &SimFolder, names: &[String]) {
+    let name = pick(&mut run.probe_rng, names);
     let bytes = copy.content(name).unwrap_or_default();
     let records = layout::records(&bytes);
-    let range = match records.get(below(&mut run.probes, records.len().max(1))) {
+    let range = match records.get(below(&mut run.probe_rng, records.len().max(1))) {
         Some(record) => record.start + layout::RECORD_HEADER_BYTES..record.end,
         None => bytes.len() / 2..bytes.len(),
     };

@@ -21,13 +21,13 @@ pub(super) fn play(run: &mut Run) {
     let device = Device::default();
     knows_its_owner(|owner| open(&device, owner).map(drop));
     let mut store = open(&device, &owner()).expect("the disk is intact");
-    for _ in 0..run.choices.between(2, 25) {
+    for _ in 0..run.rng.between(2, 25) {
         run.history.advance(&mut store).expect("the disk is intact");
         device.settle();
     }
     let snapshot = run.history.life.durable.snapshot.as_ref().expect("the node is a member");
     store.save(snapshot).expect("the current snapshot can be saved again");
-    match run.choices.below(6) {
+    match run.rng.below(6) {
         0 => repair(run, &device, &mut store).expect("only one batch is damaged"),
         1 => {
             run.history.install(&mut store, 0).expect("the disk is intact");
@@ -52,11 +52,11 @@ fn open(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
 fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
     let mut live = run.history.live();
     live.retain(|(_, batch)| batch.records.len() > 32);
-    let Some((partition, batch)) = live.get(below(&mut run.choices, live.len().max(1))).cloned() else {
+    let Some((partition, batch)) = live.get(below(&mut run.rng, live.len().max(1))).cloned() else {
         return Ok(());
     };
     let start = run.history.life.records.get(partition).expect("the batch is live").start();
-    if run.choices.chance(1, 2) {
+    if run.rng.chance(1, 2) {
         let logs = vec![Change { partition, what: What::Truncate(batch.first.max(start).plus(1)) }];
         run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
     }
@@ -95,7 +95,7 @@ fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(),
 fn start_on_damaged_copy(run: &mut Run, device: &Device) {
     let copy = Device::default();
     copy.replace(device.image());
-    damage(&mut run.choices, &copy).expect("the pages are intact");
+    damage(&mut run.rng, &copy).expect("the pages are intact");
     match open(&copy, &owner()).and_then(|mut store| store.recover()) {
         Ok(found) => assert!(found == run.history.life.durable, "a damaged row changes the state"),
         Err(StorageError::Damaged { .. }) => run.marks.add(Mark::RedbRejected, 1),
@@ -104,19 +104,19 @@ fn start_on_damaged_copy(run: &mut Run, device: &Device) {
 }
 
 /// Changes a row through redb, so that the checksums of the pages stay valid.
-fn damage(choices: &mut Stream, device: &Device) -> Result<(), redb::Error> {
+fn damage(rng: &mut Stream, device: &Device) -> Result<(), redb::Error> {
     let database = redb::Builder::new().create_with_backend(device.attach())?;
     let transaction = database.begin_write()?;
-    match choices.below(5) {
-        0 => damage_row::<u64>(choices, &transaction, "log", false)?,
-        1 => damage_row::<(u64, u64, u64)>(choices, &transaction, "snapshots", true)?,
-        _ => damage_row::<(u64, u32, u64)>(choices, &transaction, "partition batches", true)?,
+    match rng.below(5) {
+        0 => damage_row::<u64>(rng, &transaction, "log", false)?,
+        1 => damage_row::<(u64, u64, u64)>(rng, &transaction, "snapshots", true)?,
+        _ => damage_row::<(u64, u32, u64)>(rng, &transaction, "partition batches", true)?,
     }
     Ok(transaction.commit()?)
 }
 
 fn damage_row<K: redb::Key + 'static>(
-    choices: &mut Stream,
+    rng: &mut Stream,
     transaction: &WriteTransaction,
     name: &str,
     may_remove: bool,
@@ -128,19 +128,19 @@ fn damage_row<K: redb::Key + 'static>(
         rows.push((K::as_bytes(&key.value()).as_ref().to_vec(), value.value().to_vec()));
     }
     rows.retain(|(_, value)| value.len() > 8);
-    let Some((mut key, mut value)) = rows.get(below(choices, rows.len().max(1))).cloned() else {
+    let Some((mut key, mut value)) = rows.get(below(rng, rows.len().max(1))).cloned() else {
         return Ok(());
     };
-    match choices.below(5) {
+    match rng.below(5) {
         0 | 1 if may_remove => return Ok(table.remove(K::from_bytes(&key)).map(drop)?),
-        2 => value.truncate(below(choices, 12)),
+        2 => value.truncate(below(rng, 12)),
         3 => {
-            let at = below(choices, value.len());
+            let at = below(rng, value.len());
             value[at] ^= 1;
         }
         _ => {
             // A copy under another key, with a checksum that is valid there.
-            let at = below(choices, key.len());
+            let at = below(rng, key.len());
             key[at] ^= 0x40;
             let checksum = xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[8..]].concat());
             value[..8].copy_from_slice(&checksum.to_le_bytes());

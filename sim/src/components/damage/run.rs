@@ -6,9 +6,9 @@ use super::history::History;
 use crate::components::Counts;
 
 pub(super) struct Run {
-    pub(super) choices: Stream,
+    pub(super) rng: Stream,
     /// Makes the choices that affect only copies of the store.
-    pub(super) probes: Stream,
+    pub(super) probe_rng: Stream,
     pub(super) history: History,
     pub(super) marks: Counts,
     narrates: bool,
@@ -19,8 +19,8 @@ impl Run {
         let seed = Seed::new(seed).child("damage", 0);
         let history = History::new(seed.stream("history", 0));
         Run {
-            choices: seed.stream("choices", 0),
-            probes: seed.stream("probes", 0),
+            rng: seed.stream("choices", 0),
+            probe_rng: seed.stream("probes", 0),
             history,
             marks: Counts::default(),
             narrates,

@@ -29,12 +29,12 @@ struct Node<'a> {
 }
 
 pub(super) fn play(run: &mut Run) {
-    let lacks_seals = run.choices.chance(1, 5);
+    let lacks_seals = run.rng.chance(1, 5);
     // Without a seal, no checksum detects further damage to a write that has a damaged payload.
     let possible = if lacks_seals { &[Fault::Payload][..] } else { &Fault::ALL };
-    let kinds = (0..run.choices.between(1, 5)).map(|_| *pick(&mut run.choices, possible)).collect();
+    let kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, possible)).collect();
     let segment_bytes =
-        if run.choices.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
+        if run.rng.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
     let faults = Faults { kinds, lacks_seals, ..Faults::default() };
     let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
     node.fill().expect("the disk is intact");
@@ -48,13 +48,13 @@ pub(super) fn play(run: &mut Run) {
         let result = if number < PROCESSES { node.work(&mut store) } else { node.back_up(&mut store) };
         node.run.narrate(format_args!("the process ends with {result:?}"));
         if let Err(error) = result
-            && !node.disk.has_lacked_room()
+            && !node.disk.has_run_out_of_space()
         {
-            node.faults.excuse(&error, Severity::Files);
+            node.faults.assert_explains(&error, Severity::Files);
         }
-        let cut = *pick(&mut node.run.choices, &[Cut::Killed, Cut::Torn, Cut::Lost]);
-        node.disk.cut(cut, &mut node.run.choices);
-        if node.run.choices.chance(1, 3) && node.disk.content("checkpoint").is_some() {
+        let cut = *pick(&mut node.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        node.disk.cut(cut, &mut node.run.rng);
+        if node.run.rng.chance(1, 3) && node.disk.content("checkpoint").is_some() {
             node.run.narrate(format_args!("the checkpoint is lost"));
             layout::remove(&node.disk, "checkpoint");
         }
@@ -66,7 +66,7 @@ impl Node<'_> {
         SegmentStorage::resume_sized(
             folder,
             &owner(),
-            self.run.choices.below(u64::MAX),
+            self.run.rng.below(u64::MAX),
             self.segment_bytes,
             |_| {},
         )
@@ -74,13 +74,13 @@ impl Node<'_> {
 
     fn fill(&mut self) -> Result<(), StorageError> {
         let mut store = self.resume(self.disk.attach())?;
-        let steps = *pick(&mut self.run.choices, &[2, 10, 10, 30, 30, 30, 60, 130]);
+        let steps = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
         for _ in 0..steps {
             self.run.history.advance(&mut store)?;
-            if self.run.choices.chance(1, 5) {
+            if self.run.rng.chance(1, 5) {
                 self.run.history.append(&mut store, 2, 600)?;
             }
-            self.settle();
+            self.commit_last_operation();
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
             self.run.history.install(&mut store, 17 * 1024 * 1024)?;
@@ -88,7 +88,7 @@ impl Node<'_> {
             self.run.history.install(&mut store, 0)?;
             self.run.history.append(&mut store, 4, 300 * 1024)?;
         }
-        self.settle();
+        self.commit_last_operation();
         if self.faults.lacks_seals {
             layout::remove_seals(&self.disk);
         }
@@ -96,9 +96,9 @@ impl Node<'_> {
     }
 
     /// Makes the last operation final.
-    fn settle(&mut self) {
+    fn commit_last_operation(&mut self) {
         self.disk.settle();
-        self.run.history.before = None;
+        self.run.history.before_last_write = None;
     }
 
     fn start(&mut self) -> Option<Store> {
@@ -110,10 +110,10 @@ impl Node<'_> {
         let opened = self.resume(self.disk.attach());
         assert_eq!(opened.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
         let severity = if is_verified { Severity::Records } else { Severity::Store };
-        let mut store = opened.inspect_err(|error| self.faults.excuse(error, severity)).ok()?;
+        let mut store = opened.inspect_err(|error| self.faults.assert_explains(error, severity)).ok()?;
         let found = store.recover().expect("the store is open");
         self.run.history.check_start(&found);
-        self.settle();
+        self.commit_last_operation();
         self.run.history.life.take_saved();
         self.run.marks.add(Mark::StartedWithDamage, found.logs.damage().is_some().into());
         Some(store)
@@ -122,15 +122,15 @@ impl Node<'_> {
     /// Performs drawn operations. A crash can interrupt the last one.
     fn work(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let newest = self.disk.content(&self.newest_segment()).unwrap_or_default();
-        if layout::records(&newest).is_empty() && self.run.choices.chance(1, 2) {
+        if layout::records(&newest).is_empty() && self.run.rng.chance(1, 2) {
             self.run
                 .narrate(format_args!("a batch is too large for the empty segment that a crash has left"));
             self.run.history.append(store, 1, newest.len())?;
         }
-        for _ in 0..self.run.choices.below(40) {
-            self.settle();
+        for _ in 0..self.run.rng.below(40) {
+            self.commit_last_operation();
             let files = layout::names(&self.disk, "log-");
-            match self.run.choices.below(40) {
+            match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
                 5..17 => _ = self.scrub(store, false)?,
                 17..20 => self.read(store),
@@ -139,18 +139,18 @@ impl Node<'_> {
                 24 => self.fill_disk(),
                 25 => self.heal(store)?,
                 26 => self.scrub_unreadable_disk(store),
-                27 if self.run.choices.chance(1, 4) => store.verify_at_next_start(),
+                27 if self.run.rng.chance(1, 4) => store.verify_at_next_start(),
                 27 | 28 => {
-                    let bytes = 64 << self.run.choices.below(8);
+                    let bytes = 64 << self.run.rng.below(8);
                     self.run.history.append(store, 1, bytes)?;
                 }
                 _ => self.run.history.advance(store)?,
             }
-            if files != layout::names(&self.disk, "log-") && self.run.choices.chance(1, 8) {
+            if files != layout::names(&self.disk, "log-") && self.run.rng.chance(1, 8) {
                 return Ok(());
             }
         }
-        if self.run.choices.chance(1, 2) { self.heal(store) } else { Ok(()) }
+        if self.run.rng.chance(1, 2) { self.heal(store) } else { Ok(()) }
     }
 
     fn newest_segment(&self) -> String {
@@ -159,7 +159,7 @@ impl Node<'_> {
 
     fn fill_disk(&mut self) {
         self.run.narrate(format_args!("the disk fills up"));
-        self.disk.limit(Some(*pick(&mut self.run.choices, &[0, 0, 6000])));
+        self.disk.limit(Some(*pick(&mut self.run.rng, &[0, 0, 6000])));
     }
 
     fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
@@ -177,7 +177,7 @@ impl Node<'_> {
     fn read(&mut self, store: &mut Store) {
         for _ in 0..8 {
             if let Err(error) = self.run.history.life.try_records(store) {
-                self.faults.excuse(&error, Severity::Records);
+                self.faults.assert_explains(&error, Severity::Records);
             }
         }
     }
@@ -185,7 +185,7 @@ impl Node<'_> {
     /// Offers a batch that may be intact, deleted or replaced, as a late reply of another replica does.
     fn offer_any_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let written = &self.run.history.written;
-        let chosen = written.iter().nth(below(&mut self.run.choices, written.len().max(1)));
+        let chosen = written.iter().nth(below(&mut self.run.rng, written.len().max(1)));
         let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
         let result = store.upkeep(&Upkeep::Repair { partition, batches: vec![batch.clone()] })?;
         self.run.narrate(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
@@ -201,25 +201,25 @@ impl Node<'_> {
         };
         self.run.narrate(format_args!("{found:?}"));
         assert!(
-            found.damaged.is_empty() || self.faults.worst >= Severity::Records,
+            found.damaged.is_empty() || self.faults.worst_severity >= Severity::Records,
             "the scrub invents damage"
         );
         for (partition, offsets) in found.damaged {
             let mut batches = self.run.history.copies(partition, offsets.start, offsets.end);
             if !repairs_all {
-                batches.retain(|_| self.run.choices.chance(1, 2));
+                batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
             self.run.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
         }
         if found.is_snapshot_damaged {
-            assert!(self.faults.worst >= Severity::Store, "the scrub rejects an intact snapshot");
+            assert!(self.faults.worst_severity >= Severity::Store, "the scrub rejects an intact snapshot");
             let life = &mut self.run.history.life;
             life.take_saved();
             store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if found.wants_snapshot {
-            self.settle();
+            self.commit_last_operation();
             self.run.history.install(store, 100)?;
         }
         Ok(found.ends_pass)
@@ -227,7 +227,7 @@ impl Node<'_> {
 
     /// Checks that the scrub does not take a transient failure of the whole disk for damage.
     fn scrub_unreadable_disk(&mut self, store: &mut Store) {
-        if self.faults.worst > Severity::Records {
+        if self.faults.worst_severity > Severity::Records {
             return;
         }
         let intact = self.disk.disk_faults();
@@ -245,7 +245,7 @@ impl Node<'_> {
 
     /// Repairs everything, after which the earlier damage explains no error.
     fn heal(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        if self.faults.worst == Severity::Harmless {
+        if self.faults.worst_severity == Severity::Harmless {
             return Ok(());
         }
         self.run.narrate(format_args!("all damage is repaired"));
@@ -253,12 +253,12 @@ impl Node<'_> {
         for _ in 0..PASSES {
             while !self.scrub(store, true)? {}
             while store.tidy()? {}
-            self.settle();
+            self.commit_last_operation();
         }
         self.run.history.life.check_records(store);
-        if self.faults.worst <= Severity::Store {
-            self.run.marks.add(Mark::Healed, (self.faults.worst == Severity::Store).into());
-            self.faults.worst = Severity::Harmless;
+        if self.faults.worst_severity <= Severity::Store {
+            self.run.marks.add(Mark::Healed, (self.faults.worst_severity == Severity::Store).into());
+            self.faults.worst_severity = Severity::Harmless;
         }
         offline::inspect(self.run, &self.disk, &self.faults);
         probes::play(self.run, &self.disk, &self.faults);
@@ -267,7 +267,7 @@ impl Node<'_> {
 
     fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
         self.run.history.install(store, 0)?;
-        self.settle();
+        self.commit_last_operation();
         self.damage(store)?;
         offline::back_up(self.run, &self.disk, &self.faults);
         Ok(())

@@ -33,18 +33,18 @@ use crate::kit::runtime::panics::caught;
 const HEALING_SECONDS: u64 = 200;
 
 pub(super) struct Cluster {
-    pub(super) random: Stream,
+    pub(super) rng: Stream,
     pub(super) marks: Counts,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the messages of transfers that meet a fault.
     pub(super) fault_percent: u64,
     /// What happens during a slow read. `None` if all jobs are fast.
-    pub(super) during_read: Option<fn(&mut Cluster)>,
+    pub(super) on_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) reader: Option<NodeId>,
     /// An earlier disk of some node.
-    pub(super) stale: Disk,
+    pub(super) stale_disk: Disk,
     /// Earlier messages of transfers, by their kind.
     sent: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
@@ -53,16 +53,16 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(random: Stream, narrates: bool) -> Cluster {
+    pub(super) fn new(rng: Stream, narrates: bool) -> Cluster {
         Cluster {
-            random,
+            rng,
             marks: Counts::default(),
             hosts: SortedMap::new(),
             processes: Processes::new(),
             fault_percent: 0,
-            during_read: None,
+            on_read: None,
             reader: None,
-            stale: Disk::default(),
+            stale_disk: Disk::default(),
             sent: SortedMap::new(),
             served: SortedMap::new(),
             narrates,
@@ -71,10 +71,10 @@ impl Cluster {
 
     /// Starts the nodes, and gives each a state and a snapshot of it.
     pub(super) fn form(&mut self) {
-        self.hosts = Host::draw_all(&mut self.random).map(|host| (host.id, host)).into();
+        self.hosts = Host::random_hosts(&mut self.rng).map(|host| (host.id, host)).into();
         self.heal();
         self.write(40, 1000);
-        self.pass_millis(3000);
+        self.run_for_millis(3000);
         self.heal();
     }
 
@@ -82,7 +82,7 @@ impl Cluster {
     pub(super) fn heal(&mut self) {
         self.narrate(format_args!("all faults end"));
         self.fault_percent = 0;
-        self.during_read = None;
+        self.on_read = None;
         let mut last = LogIndex::default();
         for host in self.hosts.values_mut() {
             host.is_isolated = false;
@@ -105,7 +105,7 @@ impl Cluster {
                 Some(_) => {}
                 None => self.write(1, 10),
             }
-            self.pass(Duration::from_secs(1));
+            self.run_for(Duration::from_secs(1));
         }
         let nodes = self
             .processes
@@ -115,9 +115,9 @@ impl Cluster {
         panic!("the nodes do not converge: {:?}", Vec::from_iter(nodes));
     }
 
-    pub(super) fn narrate(&self, what: Arguments<'_>) {
+    pub(super) fn narrate(&self, text: Arguments<'_>) {
         if self.narrates {
-            println!("{:>7} ms: {what}", self.processes.now.as_nanos() / 1_000_000);
+            println!("{:>7} ms: {text}", self.processes.now.as_nanos() / 1_000_000);
         }
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
             return;
         }
         let host = self.hosts.get_mut(&id).expect("one of the three");
-        let node = match host.start(&mut self.random, self.processes.now) {
+        let node = match host.start(&mut self.rng, self.processes.now) {
             Ok(node) => node,
             Err(error) => {
                 assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
@@ -142,7 +142,7 @@ impl Cluster {
 
     pub(super) fn crash(&mut self, id: NodeId) {
         self.narrate(format_args!("node {id} crashes"));
-        let loses_power = self.random.chance(1, 2);
+        let loses_power = self.rng.chance(1, 2);
         let host = self.host(id);
         host.disk = host.disk.after_crash(loses_power);
         self.processes.running.remove(&id);
@@ -155,18 +155,18 @@ impl Cluster {
 
     pub(super) fn write(&mut self, count: u64, bytes_max: u64) {
         for id in self.processes.leaders() {
-            for place in 0..count {
-                let command = command(&mut self.random, bytes_max);
-                self.ask(id, place / 8 * 100, Request::Propose(Proposal::Command(command)));
+            for number in 0..count {
+                let command = command(&mut self.rng, bytes_max);
+                self.send_request(id, number / 8 * 100, Request::Propose(Proposal::Command(command)));
             }
         }
     }
 
     pub(super) fn query(&mut self, id: NodeId) {
-        self.ask(id, 0, Request::QueryStale { query: "chain".into() });
+        self.send_request(id, 0, Request::QueryStale { query: "chain".into() });
     }
 
-    fn ask(&mut self, id: NodeId, millis: u64, request: Request) {
+    fn send_request(&mut self, id: NodeId, millis: u64, request: Request) {
         let input = self.processes.request(id, Caller::Operator, request);
         self.schedule(id, millis, Work::Input(input));
     }
@@ -176,12 +176,12 @@ impl Cluster {
     }
 
     /// Lets time pass. It may stop early while a node installs a copy, so that the next step meets that.
-    pub(super) fn pass_millis(&mut self, millis: u64) {
-        self.reaches(Duration::from_millis(millis), |cluster| {
+    pub(super) fn run_for_millis(&mut self, millis: u64) {
+        self.run_until(Duration::from_millis(millis), |cluster| {
             for host in cluster.hosts.values() {
                 let has_read_spool = core::mem::take(&mut host.disk.state().has_read_spool);
                 if has_read_spool {
-                    return cluster.random.chance(2, 3);
+                    return cluster.rng.chance(2, 3);
                 }
             }
             false
@@ -191,29 +191,29 @@ impl Cluster {
     /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
     fn run_slowly(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
-        let steps = self.random.between(1, 10);
-        self.during_read = None;
+        let steps = self.rng.between(1, 10);
+        self.on_read = None;
         self.reader = Some(id);
-        let placeholder = Cluster::new(self.random.clone(), false);
-        let loan = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
-        let lent = Arc::clone(&loan);
-        disk.state().during_read = Some(Box::new(move || {
-            let (cluster, verdict) = &mut *lock(&lent);
+        let placeholder = Cluster::new(self.rng.clone(), false);
+        let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
+        let shared_with_job = Arc::clone(&shared);
+        disk.state().on_read = Some(Box::new(move || {
+            let (cluster, result_of_steps) = &mut *lock(&shared_with_job);
             cluster.narrate(format_args!("a read of node {id} takes {steps} steps"));
             // The node would take a violation for a panic of its database.
-            *verdict = caught(|| {
+            *result_of_steps = caught(|| {
                 for _ in 0..steps {
                     step(cluster);
                 }
             });
         }));
         let result = job.run();
-        disk.state().during_read = None;
-        let (cluster, verdict) = &mut *lock(&loan);
+        disk.state().on_read = None;
+        let (cluster, result_of_steps) = &mut *lock(&shared);
         core::mem::swap(self, cluster);
-        self.during_read = Some(step);
+        self.on_read = Some(step);
         self.reader = None;
-        if let Err(violation) = verdict {
+        if let Err(violation) = result_of_steps {
             panic!("{violation}");
         }
         result
@@ -235,21 +235,21 @@ impl Cluster {
         {
             let sent = self.sent.entry(parcel.length).or_default();
             sent.push(bytes.clone());
-            let recent = sent.len().saturating_sub(*pick(&mut self.random, &[4, 200]));
-            if self.random.chance(self.fault_percent, 100) {
-                match self.random.below(8) {
+            let recent = sent.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
+            if self.rng.chance(self.fault_percent, 100) {
+                match self.rng.below(8) {
                     0 => return,
                     1 => from = NodeId::new(9).expect("it is not zero"),
-                    2 => bytes.truncate(below(&mut self.random, bytes.len() + 1)),
+                    2 => bytes.truncate(below(&mut self.rng, bytes.len() + 1)),
                     3 => {
-                        let millis = self.random.between(10, 30);
+                        let millis = self.rng.between(10, 30);
                         self.schedule(
                             to,
                             millis,
                             Work::Input(NodeInput::message(from, message.clone().into())),
                         );
                     }
-                    _ => *bytes = pick(&mut self.random, &sent[recent..]).clone(),
+                    _ => *bytes = pick(&mut self.rng, &sent[recent..]).clone(),
                 }
             }
         }
@@ -301,12 +301,12 @@ impl Driver for Cluster {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn carry_out(&mut self, id: NodeId, output: NodeOutput) {
+    fn handle_output(&mut self, id: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Store(task) => self.schedule(id, 2, Work::Task(task)),
             NodeOutput::Job(job) => {
-                let stalls = self.during_read.is_some() && self.random.chance(1, 4000);
-                let millis = if stalls { 35_000 } else { self.random.between(1, 11) };
+                let stalls = self.on_read.is_some() && self.rng.chance(1, 4000);
+                let millis = if stalls { 35_000 } else { self.rng.between(1, 11) };
                 self.schedule(id, millis, Work::Job(job));
             }
             NodeOutput::Send { to, message } => self.send(id, &to, message.into()),
@@ -323,13 +323,13 @@ impl Driver for Cluster {
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
         // A receiver measures its old rows under the lock of its database, for which one thread cannot wait.
         let may_lock = self.processes.node(id).lacks_state();
-        let Some(step) = self.during_read else { return job.run() };
+        let Some(step) = self.on_read else { return job.run() };
         if let Some(observed) = job.observe()
             && observed.uses_copy()
-            && self.random.chance(1, 200)
+            && self.rng.chance(1, 200)
         {
             return observed.failed().into();
         }
-        if self.random.chance(1, 30) && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
+        if self.rng.chance(1, 30) && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
     }
 }

@@ -51,11 +51,11 @@ pub(super) struct State {
     pub(super) has_failed: bool,
     pub(super) is_unreadable: bool,
     /// Whether the next write to a file is corrupted.
-    pub(super) corrupts: bool,
+    pub(super) corrupts_next_write: bool,
     /// Whether the database stays as it is when it should install a file.
     pub(super) ignores_files: bool,
     /// Runs in the middle of the next read of a view, in place of other threads.
-    pub(super) during_read: Option<Box<dyn FnOnce() + Send>>,
+    pub(super) on_read: Option<Box<dyn FnOnce() + Send>>,
 }
 
 impl State {
@@ -73,17 +73,17 @@ impl State {
     }
 
     pub(super) fn commit(&mut self, tables: Tables, sync: bool) -> io::Result<()> {
-        self.admit(tables.bytes().saturating_sub(self.committed.bytes()))?;
+        self.count_change(tables.bytes().saturating_sub(self.committed.bytes()))?;
         self.committed = Arc::new(tables);
         if sync {
-            self.admit(0)?;
+            self.count_change(0)?;
             self.synced = Arc::clone(&self.committed);
         }
         Ok(())
     }
 
     /// Counts a change, unless the process has ended or its growth does not fit.
-    pub(super) fn admit(&mut self, growth: usize) -> io::Result<()> {
+    pub(super) fn count_change(&mut self, growth: usize) -> io::Result<()> {
         if self.changes_left == Some(0) || growth > self.free() {
             self.has_failed = true;
             return Err(io::Error::other("the disk is full, or has lost power"));
@@ -129,7 +129,7 @@ impl Disk {
 
     fn change(&self, growth: usize) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
-        state.admit(growth)?;
+        state.count_change(growth)?;
         Ok(state)
     }
 }
@@ -202,11 +202,11 @@ impl FileBytes for OpenFile {
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         assert!(self.name != SPOOL || bytes.len() <= self.disk.state().free(), "a copy fills the disk");
         let mut state = self.disk.change(bytes.len())?;
-        let corrupts = core::mem::take(&mut state.corrupts);
+        let corrupts_next_write = core::mem::take(&mut state.corrupts_next_write);
         let file = &mut state.file(&self.name)?.bytes;
         file.resize(to_usize(offset), 0);
         file.extend_from_slice(bytes);
-        let flipped_bits = if corrupts { 0b1 } else { 0 };
+        let flipped_bits = if corrupts_next_write { 0b1 } else { 0 };
         file[to_usize(offset)] ^= flipped_bits;
         Ok(())
     }

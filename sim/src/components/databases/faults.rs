@@ -16,7 +16,7 @@ use crate::components::driver::three_nodes;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Number of the journal record that has the progress of a database.
-const STAMP: u64 = 0;
+const HEADER_RECORD: u64 = 0;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -60,40 +60,40 @@ pub(super) fn step(cluster: &mut Cluster) {
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
     let preferred = match fetching.or(cluster.reader) {
-        Some(id) if cluster.random.chance(3, 4) => Some(id),
+        Some(id) if cluster.rng.chance(3, 4) => Some(id),
         _ => None,
     };
-    let any_node = *pick(&mut cluster.random, &three_nodes());
+    let any_node = *pick(&mut cluster.rng, &three_nodes());
     let id = preferred.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
-    let is_calm = fetching.is_none() && cluster.random.chance(1, 3);
-    let step = if is_calm { Step::Isolate } else { *pick(&mut cluster.random, &steps) };
+    let has_no_transfer = fetching.is_none() && cluster.rng.chance(1, 3);
+    let step = if has_no_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
     cluster.narrate(format_args!("{step:?} at node {id}"));
-    take(cluster, id, step);
+    take_step(cluster, id, step);
     for id in three_nodes() {
         cluster.start(id);
     }
-    let millis = cluster.random.below(2000);
-    cluster.pass_millis(millis);
+    let millis = cluster.rng.below(2000);
+    cluster.run_for_millis(millis);
     for id in three_nodes() {
-        if !cluster.processes.running.contains_key(&id) && cluster.random.chance(1, 2) {
-            rehearse(cluster, id);
+        if !cluster.processes.running.contains_key(&id) && cluster.rng.chance(1, 2) {
+            rehearse_recovery(cluster, id);
         }
     }
 }
 
-fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
-    let random = &mut cluster.random;
+fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
+    let rng = &mut cluster.rng;
     let host = cluster.hosts.get_mut(&id).expect("one of the three");
     match step {
         Step::Write => {
-            let count = random.between(1, 30);
-            let bytes_max = *pick(random, &[10, 600, 2000]);
+            let count = rng.between(1, 30);
+            let bytes_max = *pick(rng, &[10, 600, 2000]);
             cluster.write(count, bytes_max);
         }
         Step::Query => {
-            for _ in 0..*pick(random, &[1, 1, 2, 4, 4, 40]) {
+            for _ in 0..*pick(rng, &[1, 1, 2, 4, 4, 40]) {
                 cluster.query(id);
             }
         }
@@ -101,7 +101,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
             host.is_isolated = true;
             for _ in 0..2 {
                 cluster.write(16, 1500);
-                cluster.pass_millis(1200);
+                cluster.run_for_millis(1200);
             }
             cluster.host(id).is_isolated = false;
         }
@@ -113,19 +113,19 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
             }
         }
         Step::Crash => {
-            let changes_max = *pick(random, &[10, 60]);
-            host.disk.state().changes_left = Some(random.below(changes_max));
+            let changes_max = *pick(rng, &[10, 60]);
+            host.disk.state().changes_left = Some(rng.below(changes_max));
         }
-        Step::CrashInInstall => host.disk.state().changes_in_install = Some(random.below(6)),
+        Step::CrashInInstall => host.disk.state().changes_in_install = Some(rng.below(6)),
         Step::LimitSpace => {
-            let free_max = *pick(random, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
+            let free_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
             // Another user of the disk takes the reserved space, too.
             disk.files.remove("state.reserve");
-            disk.capacity = Some(disk.used() + below(random, free_max));
+            disk.capacity = Some(disk.used() + below(rng, free_max));
             host.may_lack_state = true;
         }
-        Step::DisturbTransfers => cluster.fault_percent = *pick(random, &[0, 10, 30]),
+        Step::DisturbTransfers => cluster.fault_percent = *pick(rng, &[0, 10, 30]),
         Step::FailReads => host.disk.state().is_unreadable = true,
         Step::DamageSpool => {
             let mut disk = host.disk.state();
@@ -133,11 +133,11 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
             if host.method == CopyMethod::Rows
                 && let Some(file) = disk.files.get_mut(SPOOL)
             {
-                let intact = below(random, file.bytes.len() + 1);
-                file.bytes[intact..].fill(*pick(random, &[0, 0xff]));
+                let intact = below(rng, file.bytes.len() + 1);
+                file.bytes[intact..].fill(*pick(rng, &[0, 0xff]));
                 host.may_lack_state = true;
             } else {
-                disk.corrupts = true;
+                disk.corrupts_next_write = true;
             }
         }
         Step::DamageDatabase => damage_first_node(cluster),
@@ -147,7 +147,7 @@ fn take(cluster: &mut Cluster, id: NodeId, step: Step) {
                 cluster.host(id).release += 1;
             }
         }
-        Step::Rehearse => rehearse(cluster, id),
+        Step::Rehearse => rehearse_recovery(cluster, id),
     }
 }
 
@@ -156,29 +156,29 @@ fn damage_first_node(cluster: &mut Cluster) {
     let victim = three_nodes()[0];
 
     cluster.crash(victim);
-    damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale, &mut cluster.random);
+    damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale_disk, &mut cluster.rng);
     // The copy of a file carries a corrupt journal along.
     for host in cluster.hosts.values_mut() {
         host.may_lack_state |= host.method == CopyMethod::File;
     }
-    rehearse(cluster, victim);
+    rehearse_recovery(cluster, victim);
 }
 
-fn rehearse(cluster: &mut Cluster, id: NodeId) {
+fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     cluster.narrate(format_args!("an operator works on a copy of node {id}"));
-    let Cluster { hosts, random, marks, stale, .. } = cluster;
-    let host = hosts.get_mut(&id).expect("one of the three").fork(random);
-    if random.chance(1, 2) {
+    let Cluster { hosts, rng, marks, stale_disk: stale, .. } = cluster;
+    let host = hosts.get_mut(&id).expect("one of the three").fork(rng);
+    if rng.chance(1, 2) {
         *stale = host.disk.after_crash(true);
     }
-    operator::rehearse(host, random, marks);
+    operator::rehearse_recovery(host, rng, marks);
 }
 
 /// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
-fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
+fn damage(host: &mut Host, stale: &Disk, rng: &mut Stream) {
     let mut tables = host.disk.tables();
     let mut refusal = None;
-    match random.below(8) {
+    match rng.below(8) {
         0 => {
             tables.journal.clear();
             if !tables.rows.0.is_empty() {
@@ -188,19 +188,19 @@ fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
         1 => {
             let unknown_format = 9;
             let checksum = xxh3_64(&[unknown_format]).to_le_bytes();
-            tables.journal.insert(STAMP, [&[unknown_format][..], &checksum].concat().into());
+            tables.journal.insert(HEADER_RECORD, [&[unknown_format][..], &checksum].concat().into());
             refusal = Some(DatabaseError::Format(unknown_format));
         }
-        2 => tables = foreign(host, random),
+        2 => tables = foreign_tables(host, rng),
         3 | 4 => {
-            let position = tables.journal.len().checked_sub(1 + below(random, 4));
+            let position = tables.journal.len().checked_sub(1 + below(rng, 4));
             if let Some(record) = position.and_then(|position| tables.journal.values_mut().nth(position)) {
                 *record = Bytes::from_static(b"a corrupt record");
             }
         }
         _ => {
             tables = stale.tables();
-            if random.chance(1, 2) {
+            if rng.chance(1, 2) {
                 host.disk = stale.after_crash(true);
             }
         }
@@ -216,22 +216,22 @@ fn damage(host: &mut Host, stale: &Disk, random: &mut Stream) {
 }
 
 /// Builds the database of another cluster. Once it has restored a snapshot, it must refuse all changes until a node checks it.
-fn foreign(host: &Host, random: &mut Stream) -> Tables {
+fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut other = host.clone();
     other.disk = Disk::default();
     other.history = History::default();
     let mut stored = other.open().expect("it is new");
     assert!(stored.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
     let snapshot = stored.stored().expect("it is on disk").snapshot();
-    let usable = random.between(1, 60);
+    let usable = rng.between(1, 60);
     for index in 1..usable + 3 {
         if index == usable {
             stored.restore(&snapshot).expect("it is its own");
         }
         let context = Context::new(LogIndex::new(index), 1);
-        let command = command(random, 100);
+        let command = command(rng, 100);
         assert_eq!(stored.waits_for(&command), None);
-        let is_applied = if index > 1 && random.chance(1, 8) {
+        let is_applied = if index > 1 && rng.chance(1, 8) {
             stored.tamper(&context, &command)
         } else {
             stored.try_apply(&context, &command).is_ok()

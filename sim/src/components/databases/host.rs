@@ -39,19 +39,19 @@ pub(super) struct Host {
 
 impl Host {
     /// Draws the hosts of a cluster.
-    pub(super) fn draw_all(random: &mut Stream) -> [Host; 3] {
+    pub(super) fn random_hosts(rng: &mut Stream) -> [Host; 3] {
         let history = History::default();
-        let files_in_four = *pick(random, &[0, 0, 0, 2, 4, 4]);
-        let padding = if random.chance(1, 16) { 1_100_000 } else { *pick(random, &[0, 70_000, 140_000]) };
+        let files_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
+        let padding = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
         let limits = Limits {
             retained_entries: 0,
-            snapshot_entries: random.between(8, 40),
-            snapshot_part_bytes: *pick(random, &[100, 300, 300, 2000]),
+            snapshot_entries: rng.between(8, 40),
+            snapshot_part_bytes: *pick(rng, &[100, 300, 300, 2000]),
             ..Limits::default()
         };
         three_nodes().map(|id| {
-            let copies_file = random.chance(files_in_four, 4);
-            let has_directory = copies_file || random.chance(7, 8);
+            let copies_file = rng.chance(files_in_four, 4);
+            let has_directory = copies_file || rng.chance(7, 8);
             Host {
                 id,
                 log: MemoryStorage::default(),
@@ -63,18 +63,18 @@ impl Host {
                 may_lack_state: !has_directory,
                 is_isolated: false,
                 padding: if copies_file { padding } else { 0 },
-                journal_bytes: *pick(random, &[0, 5000, 100_000]),
-                transfer_rate: *pick(random, &[100_000, 1_000_000]),
+                journal_bytes: *pick(rng, &[0, 5000, 100_000]),
+                transfer_rate: *pick(rng, &[100_000, 1_000_000]),
                 limits,
             }
         })
     }
 
     /// Returns a copy after a crash, which affects no other host. It has enough space.
-    pub(super) fn fork(&mut self, random: &mut Stream) -> Host {
+    pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
         let mut history = lock(&self.history).clone();
         history.split_off(&self.durable().hard_state.commit.next());
-        let disk = self.disk.after_crash(random.chance(1, 2));
+        let disk = self.disk.after_crash(rng.chance(1, 2));
         disk.state().capacity = None;
         Host { disk, history: Arc::new(Mutex::new(history)), ..self.clone() }
     }
@@ -127,9 +127,8 @@ impl Host {
         Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 
-    pub(super) fn start(&mut self, random: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
-        let mut node =
-            Node::start(self.config(), Seed::new(random.draw()), self.durable(), self.open()?, now)?;
+    pub(super) fn start(&mut self, rng: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
+        let mut node = Node::start(self.config(), Seed::new(rng.draw()), self.durable(), self.open()?, now)?;
         node.offload();
         Ok(node)
     }

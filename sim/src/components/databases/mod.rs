@@ -33,18 +33,18 @@ const STEPS: usize = 60;
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut random = Seed::new(seed).stream("databases", 0);
-    let lower = |knob| Some((knob, NonZeroU16::new(*pick(&mut random, &[1, 3000, 30_000]))?));
+    let mut rng = Seed::new(seed).stream("databases", 0);
+    let lower = |knob| Some((knob, NonZeroU16::new(*pick(&mut rng, &[1, 3000, 30_000]))?));
     let knobs = [Knob::BatchBytes, Knob::UnsyncedBytes, Knob::ReaderBytes];
     let _scope = knobs.into_iter().filter_map(lower).collect::<Knobs>().enter();
-    let mut cluster = Cluster::new(random, narrates);
-    let played = caught(|| {
+    let mut cluster = Cluster::new(rng, narrates);
+    let result = caught(|| {
         cluster.form();
-        cluster.during_read = Some(faults::step);
+        cluster.on_read = Some(faults::step);
         for _ in 0..STEPS {
             faults::step(&mut cluster);
         }
         cluster.heal();
     });
-    Outcome { trace: 0, marks: cluster.marks.including(Mark::ALL), violation: played.err() }
+    Outcome { trace: 0, marks: cluster.marks.including(Mark::ALL), violation: result.err() }
 }

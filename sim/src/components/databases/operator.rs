@@ -29,21 +29,21 @@ use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Works on a [fork](Host::fork) of a host.
-pub(super) fn rehearse(mut host: Host, random: &mut Stream, marks: &mut Counts) {
-    match random.below(16) {
-        0 | 1 => return import(host, random, marks),
-        2 => return reset(host, random),
+pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Counts) {
+    match rng.below(16) {
+        0 | 1 => return import(host, rng, marks),
+        2 => return reset(host, rng),
         _ => {}
     }
     // All forks begin with the same disk.
     let tables = host.disk.tables();
     host.disk.state().replace(tables);
-    let mut survivor = host.fork(random);
+    let mut survivor = host.fork(rng);
     let durable = host.durable();
-    let wall = WallSeconds(*pick(random, &[0, 1_000_000]));
+    let wall = WallSeconds(*pick(rng, &[0, 1_000_000]));
     survivor.write(&durable.survive_at(host.id, wall).expect("it is a member").batch);
-    let mut interrupted = survivor.fork(random);
-    let recovered = recover(&mut survivor, random, marks);
+    let mut interrupted = survivor.fork(rng);
+    let recovered = recover(&mut survivor, rng, marks);
     if let Err(error) = verify_database(&durable, &mut host.open().expect("it has been open")) {
         assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
         let is_refused = matches!(recovered, Err(StartError::Database(DatabaseError::Gap(_))));
@@ -53,43 +53,43 @@ pub(super) fn rehearse(mut host: Host, random: &mut Stream, marks: &mut Counts) 
     let expected = recovered.expect("a verified node can continue alone");
     marks.add(Mark::Recovered, 1);
 
-    interrupted.disk.state().changes_left = Some(random.below(12));
-    if let Err(error) = interrupted.start(random, Instant::ORIGIN) {
+    interrupted.disk.state().changes_left = Some(rng.below(12));
+    if let Err(error) = interrupted.start(rng, Instant::ORIGIN) {
         assert!(interrupted.disk.state().has_failed, "a survivor does not start: {error}");
     }
-    let repeated = recover(&mut interrupted.fork(random), random, marks);
+    let repeated = recover(&mut interrupted.fork(rng), rng, marks);
     assert_eq!(repeated, Ok(expected), "an interruption changes a recovery");
 
     let mut stored = host.open().expect("it has been open");
     let backup = back_up(&mut host, &mut stored);
-    let mut target = if random.chance(1, 2) { host.fork(random) } else { survivor.fork(random) };
+    let mut target = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
     target.history = host.history;
-    restore(&mut target, &backup, random);
-    assert_eq!(recover(&mut target, random, marks), Ok(expected), "a restore differs from a recovery");
+    restore(&mut target, &backup, rng);
+    assert_eq!(recover(&mut target, rng, marks), Ok(expected), "a restore differs from a recovery");
     marks.add(Mark::Restored, 1);
-    if random.chance(1, 4) {
-        lose_database(target, random);
+    if rng.chance(1, 4) {
+        lose_database(target, rng);
     }
 }
 
 /// Lets a survivor make its first write. As the only voter, it must then start with its database, and not without.
-fn lose_database(mut host: Host, random: &mut Stream) {
-    let mut node = host.start(random, Instant::ORIGIN).expect("it has started before");
+fn lose_database(mut host: Host, rng: &mut Stream) {
+    let mut node = host.start(rng, Instant::ORIGIN).expect("it has started before");
     while let Some(output) = node.poll() {
         if let Output::Write(batch) = output {
             host.write(&batch);
         }
     }
-    assert_eq!(host.fork(random).start(random, Instant::ORIGIN).err(), None);
+    assert_eq!(host.fork(rng).start(rng, Instant::ORIGIN).err(), None);
     host.disk = Disk::default();
-    assert_eq!(host.start(random, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
+    assert_eq!(host.start(rng, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
 }
 
 /// Completes a forced recovery without writing to the log, and checks the rows.
-fn recover(host: &mut Host, random: &mut Stream, marks: &mut Counts) -> Result<Summary, StartError> {
+fn recover(host: &mut Host, rng: &mut Stream, marks: &mut Counts) -> Result<Summary, StartError> {
     let commit = host.durable().hard_state.commit;
     let committed = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
-    let mut node = host.start(random, Instant::ORIGIN)?;
+    let mut node = host.start(rng, Instant::ORIGIN)?;
     let rows = host.disk.after_crash(true).tables().rows;
     let summary = rows.summary();
     assert!(rows.is_whole(), "a survivor continues with incomplete rows");
@@ -113,23 +113,23 @@ fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
 }
 
 /// Restores a backup. The first attempt may meet a fault, and the operator then repeats it.
-fn restore(host: &mut Host, backup: &[u8], random: &mut Stream) {
-    let is_queried = random.chance(1, 4);
+fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
+    let is_queried = rng.chance(1, 4);
     if is_queried {
         host.disk = Disk::default();
     }
     let mut first = host.clone();
-    match random.below(7) {
-        0 => first.disk.state().changes_left = Some(random.below(10)),
-        1 => first.disk.state().capacity = Some(below(random, 3 * backup.len())),
-        2 => first.disk.state().corrupts = true,
+    match rng.below(7) {
+        0 => first.disk.state().changes_left = Some(rng.below(10)),
+        1 => first.disk.state().capacity = Some(below(rng, 3 * backup.len())),
+        2 => first.disk.state().corrupts_next_write = true,
         3 => {
             first.disk.state().replace(Tables::default());
             first.disk.state().ignores_files = true;
         }
         4 => {
             first.has_directory = false;
-            first.method = *pick(random, &[CopyMethod::Rows, CopyMethod::File]);
+            first.method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
         }
         _ => {}
     }
@@ -154,7 +154,7 @@ fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, Bac
     let copy = backup.to_vec();
     let query = stored.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
     let (sender, result) = mpsc::channel();
-    host.disk.state().during_read = Some(Box::new(move || {
+    host.disk.state().on_read = Some(Box::new(move || {
         sender.send(restore_into(&mut stored, &owner, &copy)).expect("the operator waits");
     }));
     assert_eq!(query.write(), codec::encode(&Some(0_u64)), "a restore changes an open view");
@@ -172,12 +172,12 @@ fn restore_into(
 }
 
 /// Restores the backup of a cluster that has had only the key-value store, which must empty the database.
-fn reset(mut host: Host, random: &mut Stream) {
-    let mut previous = run_alone(&mut host, KeyValue::default(), random);
+fn reset(mut host: Host, rng: &mut Stream) {
+    let mut previous = run_alone(&mut host, KeyValue::default(), rng);
     let backup = back_up(&mut host, &mut previous);
     host.release += 1;
     let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.release);
-    host.disk.state().changes_left = Some(random.below(8));
+    host.disk.state().changes_left = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
             assert!(host.disk.after_crash(true).tables().rows.0.is_empty(), "a restore keeps later rows")
@@ -187,9 +187,9 @@ fn reset(mut host: Host, random: &mut Stream) {
 }
 
 /// Restores the backup of a state in memory into the database of the host.
-fn import(mut host: Host, random: &mut Stream, marks: &mut Counts) {
+fn import(mut host: Host, rng: &mut Stream, marks: &mut Counts) {
     let initial = host.in_memory();
-    let mut previous = run_alone(&mut host, initial, random);
+    let mut previous = run_alone(&mut host, initial, rng);
     let backup = back_up(&mut host, &mut previous);
     if host.method == CopyMethod::File {
         let before = host.disk.tables().rows;
@@ -197,25 +197,25 @@ fn import(mut host: Host, random: &mut Stream, marks: &mut Counts) {
         assert!(is_kept || host.may_lack_state, "an import replaces a file that has a state");
         host.disk = Disk::default();
     }
-    restore(&mut host, &backup, random);
+    restore(&mut host, &backup, rng);
     previous.rows.update(|summary| summary.recoveries += 1);
-    assert_eq!(recover(&mut host, random, marks), Ok(previous.rows.summary()), "an import changes the state");
+    assert_eq!(recover(&mut host, rng, marks), Ok(previous.rows.summary()), "an import changes the state");
     marks.add(Mark::Imported, 1);
 }
 
 /// Replaces the log by that of a new cluster of one node, and returns its last state.
-fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, random: &mut Stream) -> M {
+fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Stream) -> M {
     host.log = MemoryStorage::default();
     host.history = History::default();
     assert_eq!(host.durable().survive(host.id), Err(StartError::NoMember));
     let config = Config { peers: BTreeSet::new(), ..host.config() };
     let mut now = Instant::ORIGIN;
     let mut node =
-        Node::start(config, Seed::new(random.draw()), host.durable(), machine, now).expect("it is new");
-    for number in 1..random.between(20, 50) {
+        Node::start(config, Seed::new(rng.draw()), host.durable(), machine, now).expect("it is new");
+    for number in 1..rng.between(20, 50) {
         now = now + Duration::from_millis(200);
         node.handle_timeout(now);
-        let request = Request::Propose(Proposal::Command(command(random, 100)));
+        let request = Request::Propose(Proposal::Command(command(rng, 100)));
         let mut inputs =
             VecDeque::from([Input::Request { id: RequestId::new(number), from: Caller::Operator, request }]);
         while let Some(input) = inputs.pop_front() {

@@ -20,9 +20,9 @@ const KEYS: u8 = 60;
 const TIMED_KEYS: u8 = 4;
 
 /// Draws a command. It becomes the value of the row that its first byte selects.
-pub(super) fn command(random: &mut Stream, bytes_max: u64) -> Bytes {
-    let mut command = random.draw().to_le_bytes().to_vec();
-    command.resize(command.len() + to_usize(random.below(bytes_max)), 1);
+pub(super) fn command(rng: &mut Stream, bytes_max: u64) -> Bytes {
+    let mut command = rng.draw().to_le_bytes().to_vec();
+    command.resize(command.len() + to_usize(rng.below(bytes_max)), 1);
     command.into()
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Table {
 
 impl Table {
     /// Compares the last change with that of other nodes, and returns its answer.
-    fn record(&self) -> Bytes {
+    fn check_history(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
         let known = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
         assert_eq!(summary.chain, known, "the histories differ at index {}", summary.index);
@@ -58,7 +58,7 @@ impl Database for Table {
         assert_eq!(before.version.max(1), context.version, "the rows have another version than a command");
         self.transaction.rows.write(context, command);
         self.transaction.padding = self.padding;
-        Ok(self.record())
+        Ok(self.check_history())
     }
 
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
@@ -78,7 +78,7 @@ impl Database for Table {
 
     fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
         self.transaction.rows.fire_timer(context);
-        self.record();
+        self.check_history();
         Ok(())
     }
 
@@ -97,7 +97,7 @@ impl Database for Table {
     fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
         assert_eq!(Arc::strong_count(&self.views), 1, "a file is installed while a view is open");
         let mut disk = self.disk.state();
-        disk.admit(0)?;
+        disk.count_change(0)?;
         if disk.ignores_files {
             return Ok(());
         }
@@ -140,8 +140,8 @@ struct TableView {
 
 impl TableView {
     fn read_page(&self) -> DatabaseResult<()> {
-        let during_read = self.disk.state().during_read.take();
-        if let Some(others) = during_read {
+        let on_read = self.disk.state().on_read.take();
+        if let Some(others) = on_read {
             others();
         }
         if self.disk.state().is_unreadable { Err(UNREADABLE.into()) } else { Ok(()) }

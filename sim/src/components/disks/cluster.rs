@@ -27,7 +27,7 @@ pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
 const LARGE_SEGMENTS: u64 = 1000;
 /// Time that a message, a task of a store or a job takes.
 const TICK: Duration = Duration::from_millis(5);
-const BEAT: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a fenced node is evacuated.
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
@@ -39,7 +39,7 @@ pub(super) struct Host {
 }
 
 pub(super) struct Cluster {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, KeyValue>,
     /// Pairs of nodes between which no records pass.
@@ -50,12 +50,12 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(mut draws: Stream, narrates: bool) -> Cluster {
-        let racks = *pick(&mut draws, &[0, 2, 3, 3]);
+    pub(super) fn new(mut rng: Stream, narrates: bool) -> Cluster {
+        let racks = *pick(&mut rng, &[0, 2, 3, 3]);
         let mut hosts = SortedMap::new();
-        for number in 1..=draws.between(3, 7) {
+        for number in 1..=rng.between(3, 7) {
             let segments =
-                if number == 1 { LARGE_SEGMENTS } else { *pick(&mut draws, &[9, 12, 20, LARGE_SEGMENTS]) };
+                if number == 1 { LARGE_SEGMENTS } else { *pick(&mut rng, &[9, 12, 20, LARGE_SEGMENTS]) };
             let capacity = segments * SEGMENT_BYTES;
             let folder = SimFolder::default();
             folder.limit(Some(capacity));
@@ -66,7 +66,7 @@ impl Cluster {
             hosts.insert(node_id(number), Host { rack, capacity, folder, store: None });
         }
         Cluster {
-            draws,
+            rng,
             hosts,
             processes: Processes::new(),
             cuts: BTreeSet::new(),
@@ -104,7 +104,7 @@ impl Cluster {
         let store =
             SegmentStorage::resume_sized(host.folder.attach(), &owner, node.value(), SEGMENT_BYTES, |_| {});
         let durable = host.store.insert(store.expect("a sound disk")).recover().expect("a sound disk");
-        let seed = Seed::new(self.draws.draw());
+        let seed = Seed::new(self.rng.draw());
         let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
         self.processes.start(node, machine.expect("a valid configuration"));
         for peer in self.nodes().into_iter().filter(|peer| *peer != node) {
@@ -127,8 +127,8 @@ impl Cluster {
         }
         let input = self.processes.request(node, Caller::Operator, request);
         let id = self.processes.last_request;
-        self.give(node, input);
-        self.reaches(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));
+        self.handle_and_drain(node, input);
+        self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));
         self.replies.remove(&id)
     }
 
@@ -138,13 +138,13 @@ impl Cluster {
         config.limits.founding_delay = Duration::ZERO;
         config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
         let settings = Settings {
-            beat_interval: BEAT,
-            fence_delay: BEAT * 3,
-            silence_max: BEAT * 6,
-            unfence_hold: BEAT,
-            unfence_hold_max: BEAT * 5,
+            beat_interval: HEARTBEAT_INTERVAL,
+            fence_delay: HEARTBEAT_INTERVAL * 3,
+            silence_max: HEARTBEAT_INTERVAL * 6,
+            unfence_hold: HEARTBEAT_INTERVAL,
+            unfence_hold_max: HEARTBEAT_INTERVAL * 5,
             replace_after: REPLACE_AFTER,
-            plan_patience: BEAT * 15,
+            plan_patience: HEARTBEAT_INTERVAL * 15,
             ..Settings::default()
         };
         let mut partitioning =
@@ -173,7 +173,7 @@ impl Driver for Cluster {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn carry_out(&mut self, node: NodeId, output: NodeOutput) {
+    fn handle_output(&mut self, node: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
                 let is_cut = |to| message.lane() == Lane::Records && self.cuts.contains(&(node, to));
@@ -203,7 +203,7 @@ impl Driver for Cluster {
 
     fn end_turn(&mut self, node: NodeId, _: u32) {
         let is_full = self.processes.node(node).accepts_only_deletions();
-        if self.rules.note_disk(node, is_full) {
+        if self.rules.record_disk_state(node, is_full) {
             self.narrate(format_args!("node {node} is full: {is_full}"));
         }
     }

@@ -4,7 +4,7 @@ use crate::cluster::observe::coverage::marks;
 
 marks! {
     Filled "records filled a disk",
-    RoomIsBack "a full disk had room again",
+    SpaceFreed "a full disk had room again",
     Respread "a partition moved to another rack",
     Grown "a partition gained a replica",
     Shrunk "a partition lost a surplus replica",

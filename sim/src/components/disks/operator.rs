@@ -24,10 +24,10 @@ use crate::kit::runtime::choice::{below, pick};
 
 const STEPS: u32 = 8;
 /// Time within which the cluster must settle after the faults, and for which nothing may move then.
-const SETTLES_WITHIN: Duration = Duration::from_secs(90);
-const RESTS_FOR: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+const STABLE_TIME: Duration = Duration::from_secs(10);
 /// Time after which the controller knows of a record, and a node of the space that it occupies.
-const KNOWN_AFTER: Duration = Duration::from_millis(2500);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(2500);
 /// Number of segments that a disk needs besides its records: the reserve, the current and the next one, deleted data and Raft.
 const OVERHEAD_SEGMENTS: u64 = 10;
 
@@ -36,11 +36,11 @@ pub(super) fn operate(cluster: &mut Cluster) {
     let is_formed = |cluster: &mut Cluster| {
         are_all_active(cluster) && cluster.metadata().feature_level() == FEATURE_LEVEL
     };
-    assert!(cluster.reaches(SETTLES_WITHIN, is_formed), "the cluster has not formed");
+    assert!(cluster.run_until(SETTLE_TIMEOUT, is_formed), "the cluster has not formed");
     create_topic(cluster);
     for _ in 0..STEPS {
-        let node = draw_node(cluster);
-        match cluster.draws.below(12) {
+        let node = random_node(cluster);
+        match cluster.rng.below(12) {
             0 => create_topic(cluster),
             1 => imitate_restore(cluster),
             2 | 3 => produce(cluster),
@@ -50,14 +50,14 @@ pub(super) fn operate(cluster: &mut Cluster) {
             8 => change_factor(cluster),
             9 => drain(cluster, node),
             10 => {
-                let other = draw_node(cluster);
+                let other = random_node(cluster);
                 cluster.narrate(format_args!("no records pass from node {other} to node {node}"));
                 cluster.cuts.insert((other, node));
             }
             _ => rebalance_or_delete(cluster),
         }
-        let pause = *pick(&mut cluster.draws, &[Duration::ZERO, Duration::from_secs(1), REPLACE_AFTER * 2]);
-        cluster.pass(pause);
+        let delay = *pick(&mut cluster.rng, &[Duration::ZERO, Duration::from_secs(1), REPLACE_AFTER * 2]);
+        cluster.run_for(delay);
     }
     settle(cluster);
 }
@@ -77,18 +77,18 @@ fn stop_rack(cluster: &mut Cluster, member: NodeId) {
     }
 }
 
-fn draw_node(cluster: &mut Cluster) -> NodeId {
+fn random_node(cluster: &mut Cluster) -> NodeId {
     let nodes = cluster.nodes();
-    *pick(&mut cluster.draws, &nodes)
+    *pick(&mut cluster.rng, &nodes)
 }
 
-fn draw_topic(cluster: &mut Cluster) -> Option<TopicId> {
+fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
     let topics: Vec<TopicId> = cluster.metadata().topics().map(|(id, _)| id).collect();
-    topics.get(below(&mut cluster.draws, topics.len().max(1))).copied()
+    topics.get(below(&mut cluster.rng, topics.len().max(1))).copied()
 }
 
 /// Sends a request to the leader, if there is one.
-fn ask_leader(cluster: &mut Cluster, request: Request) {
+fn send_to_leader(cluster: &mut Cluster, request: Request) {
     if let Some(leader) = cluster.processes.leaders().pop() {
         cluster.narrate(format_args!("{request:?}"));
         cluster.call(leader, request);
@@ -96,7 +96,7 @@ fn ask_leader(cluster: &mut Cluster, request: Request) {
 }
 
 fn propose(cluster: &mut Cluster, command: Command) {
-    ask_leader(cluster, Request::Propose(Proposal::Metadata(Box::new(command))));
+    send_to_leader(cluster, Request::Propose(Proposal::Metadata(Box::new(command))));
 }
 
 fn spec(cluster: &Cluster, replicas: u16) -> TopicSpec {
@@ -111,7 +111,7 @@ fn spec(cluster: &Cluster, replicas: u16) -> TopicSpec {
 }
 
 fn create_topic(cluster: &mut Cluster) {
-    let replicas = *pick(&mut cluster.draws, &[2, 3, 3, 3, 4, 5]);
+    let replicas = *pick(&mut cluster.rng, &[2, 3, 3, 3, 4, 5]);
     let spec = spec(cluster, replicas);
     if let Ok(assignments) = planning::assign(cluster.metadata(), &spec.name, (0, 4), replicas) {
         propose(cluster, Command::CreateTopic { spec, assignments });
@@ -126,7 +126,7 @@ fn imitate_restore(cluster: &mut Cluster) {
     propose(cluster, Command::CreateTopic { spec, assignments });
     let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
     fill(cluster, topic);
-    ask_leader(cluster, Request::set_replication_factor(topic, 1, 3));
+    send_to_leader(cluster, Request::set_replication_factor(topic, 1, 3));
     let raise =
         Command::ConfigureTopic { topic, version: 2, min_in_sync: Some(2), recovery: None, retention: None };
     propose(cluster, raise);
@@ -134,9 +134,9 @@ fn imitate_restore(cluster: &mut Cluster) {
 }
 
 fn change_factor(cluster: &mut Cluster) {
-    let Some(topic) = draw_topic(cluster) else { return };
+    let Some(topic) = random_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
-    let replicas = *pick(&mut cluster.draws, &[1, 2, 3, 4, 5]);
+    let replicas = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
     let has_surplus =
         |topic: &Topic| topic.partitions.iter().any(|it| it.replicas.len() > topic.spec.replicas.into());
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
@@ -144,7 +144,7 @@ fn change_factor(cluster: &mut Cluster) {
         down.retain(|node| !cluster.processes.running.contains_key(node));
         cluster.rules.down.extend(down);
     }
-    ask_leader(cluster, Request::set_replication_factor(topic, version, replicas));
+    send_to_leader(cluster, Request::set_replication_factor(topic, version, replicas));
 }
 
 fn drain(cluster: &mut Cluster, node: NodeId) {
@@ -154,10 +154,10 @@ fn drain(cluster: &mut Cluster, node: NodeId) {
 }
 
 fn rebalance_or_delete(cluster: &mut Cluster) {
-    let command = if cluster.draws.chance(1, 2) {
+    let command = if cluster.rng.chance(1, 2) {
         admin::plan(cluster.metadata())
     } else {
-        draw_topic(cluster).map(|topic| Command::DeleteTopic { topic })
+        random_topic(cluster).map(|topic| Command::DeleteTopic { topic })
     };
     if let Some(command) = command {
         propose(cluster, command);
@@ -165,7 +165,7 @@ fn rebalance_or_delete(cluster: &mut Cluster) {
 }
 
 fn produce(cluster: &mut Cluster) {
-    if let Some(topic) = draw_topic(cluster) {
+    if let Some(topic) = random_topic(cluster) {
         fill(cluster, topic);
     }
 }
@@ -173,7 +173,7 @@ fn produce(cluster: &mut Cluster) {
 /// Writes about one or two segments to each partition of a topic, as far as they accept records.
 fn fill(cluster: &mut Cluster, topic: TopicId) {
     let partitions = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
-    let bytes = cluster.draws.between(2000, 8000);
+    let bytes = cluster.rng.between(2000, 8000);
     cluster.narrate(format_args!("topic {topic} gets records of {bytes} bytes"));
     for number in (0..).take(partitions) {
         for _ in 0..16 {
@@ -182,7 +182,7 @@ fn fill(cluster: &mut Cluster, topic: TopicId) {
             }
         }
     }
-    cluster.pass(KNOWN_AFTER);
+    cluster.run_for(PROPAGATION_DELAY);
     cluster.rules.is_quiet = true;
 }
 
@@ -199,7 +199,7 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
         .map(|it| it.view().partition.clone());
     let records = records::encode(&[Record { key: None, value: vec![7; to_usize(bytes)].into() }]);
     if bytes > 0 {
-        cluster.rules.note_records(partition, to_u64(records.len()));
+        cluster.rules.count_produced(partition, to_u64(records.len()));
     }
     let produce =
         Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
@@ -211,13 +211,13 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
     }
     let lacks_replicas =
         matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
-    let is_blocked_by_move = lacks_replicas && view.as_ref().is_some_and(has_lost_nothing);
+    let is_blocked_by_move = lacks_replicas && view.as_ref().is_some_and(has_original_isr);
     assert!(!is_blocked_by_move, "a move blocks the writes to {partition}");
     false
 }
 
 /// Checks that no replica has left the ISR, apart from those that a move has yet to complete.
-fn has_lost_nothing(record: &Partition) -> bool {
+fn has_original_isr(record: &Partition) -> bool {
     let original = record.reassignment.as_ref().map_or(&record.replicas, |moves| &moves.original);
     record.eligible.is_empty() && original.iter().all(|node| record.in_sync.contains(node))
 }
@@ -227,15 +227,15 @@ fn settle(cluster: &mut Cluster) {
     cluster.narrate(format_args!("the faults end"));
     cluster.cuts.clear();
     start_all(cluster);
-    let deadline = cluster.processes.now + SETTLES_WITHIN;
-    let mut rests_since = cluster.processes.now;
-    while cluster.processes.now < rests_since + RESTS_FOR {
+    let deadline = cluster.processes.now + SETTLE_TIMEOUT;
+    let mut stable_since = cluster.processes.now;
+    while cluster.processes.now < stable_since + STABLE_TIME {
         let moves = cluster.rules.moves;
-        cluster.pass(Duration::from_secs(1));
+        cluster.run_for(Duration::from_secs(1));
         let moved = (cluster.rules.moves != moves).then(|| "replicas keep moving".to_owned());
-        if let Some(what) = unsettled(cluster).or(moved) {
-            assert!(cluster.processes.now < deadline, "the cluster has not settled: {what}");
-            rests_since = cluster.processes.now;
+        if let Some(work) = unfinished_work(cluster).or(moved) {
+            assert!(cluster.processes.now < deadline, "the cluster has not settled: {work}");
+            stable_since = cluster.processes.now;
         }
     }
     let is_short = misplacement(cluster.metadata(), &|_, _| true).is_some();
@@ -250,7 +250,7 @@ fn are_all_active(cluster: &Cluster) -> bool {
 }
 
 /// Describes what the cluster has yet to do.
-fn unsettled(cluster: &Cluster) -> Option<String> {
+fn unfinished_work(cluster: &Cluster) -> Option<String> {
     let metadata = cluster.metadata();
     if !are_all_active(cluster) || metadata.plan().is_some() {
         return Some(format!("a node is not active, or there is a plan: {:?}", metadata.plan()));
@@ -258,16 +258,16 @@ fn unsettled(cluster: &Cluster) -> Option<String> {
     for (id, record) in metadata.all_partitions() {
         let lagging: Vec<&NodeId> =
             record.replicas.iter().filter(|node| !record.in_sync.contains(node)).collect();
-        let waits_for_room = lagging.iter().any(|node| cluster.rules.full.contains(node));
-        if !waits_for_room && (!lagging.is_empty() || record.reassignment.is_some()) {
+        let waits_for_space = lagging.iter().any(|node| cluster.rules.full.contains(node));
+        if !waits_for_space && (!lagging.is_empty() || record.reassignment.is_some()) {
             return Some(format!("partition {id} is not in sync, or still moves: {record:?}"));
         }
     }
-    misplacement(metadata, &|id, node| has_room(cluster, id, node))
+    misplacement(metadata, &|id, node| has_space(cluster, id, node))
 }
 
 /// Checks that a partition clearly fits on a node, beside the records that it has.
-fn has_room(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
+fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
     let size = |id| cluster.rules.sizes.get(&id).copied().unwrap_or(0);
     let records = size(id) + cluster.metadata().partitions_of(node).map(size).sum::<u64>();
     let needed = records + records / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;

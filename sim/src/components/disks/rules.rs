@@ -23,7 +23,7 @@ pub(super) struct Rules {
     pub(super) acknowledged: SortedMap<PartitionId, Offset>,
     pub(super) full: BTreeSet<NodeId>,
     /// Nodes whose disks only moves have filled lately: they were in sync when one began, and no record was produced since.
-    only_moves: BTreeSet<NodeId>,
+    filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
     pub(super) down: BTreeSet<NodeId>,
     /// Whether the last record is so old that the controller knows of it.
@@ -46,14 +46,14 @@ impl Rules {
                 continue;
             };
             if before.replicas != after.replicas || before.reassignment != after.reassignment {
-                self.note_move(before, after);
+                self.record_move(before, after);
                 changes.push(format!("partition {id} is on {:?}, {:?}", after.replicas, after.reassignment));
             }
         }
         changes
     }
 
-    fn note_move(&mut self, before: &Partition, after: &Partition) {
+    fn record_move(&mut self, before: &Partition, after: &Partition) {
         self.moves += 1;
         if before.reassignment.is_none() && after.replicas.len() < before.in_sync.len() {
             let kept = after.replicas.iter().find(|node| self.down.contains(node));
@@ -80,27 +80,27 @@ impl Rules {
                     .is_some_and(|it| !it.in_sync.contains(&node) && it.adding().all(|added| added != node))
             };
             if self.is_quiet && !self.metadata.partitions_of(node).any(lags) {
-                self.only_moves.insert(node);
+                self.filled_only_by_moves.insert(node);
             }
         }
     }
 
     /// Counts a batch that is being produced.
-    pub(super) fn note_records(&mut self, id: PartitionId, bytes: u64) {
+    pub(super) fn count_produced(&mut self, id: PartitionId, bytes: u64) {
         *self.sizes.entry(id).or_default() += bytes;
         self.is_quiet = false;
-        self.only_moves.clear();
+        self.filled_only_by_moves.clear();
     }
 
     /// Records whether a disk is full, which no move may cause. Returns whether that has changed.
-    pub(super) fn note_disk(&mut self, node: NodeId, is_full: bool) -> bool {
+    pub(super) fn record_disk_state(&mut self, node: NodeId, is_full: bool) -> bool {
         let has_changed = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
         if has_changed {
             assert!(
-                !(is_full && self.only_moves.contains(&node)),
+                !(is_full && self.filled_only_by_moves.contains(&node)),
                 "a move has filled the disk of node {node}"
             );
-            self.marks.add(if is_full { Mark::Filled } else { Mark::RoomIsBack }, 1);
+            self.marks.add(if is_full { Mark::Filled } else { Mark::SpaceFreed }, 1);
         }
         has_changed
     }

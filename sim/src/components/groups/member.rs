@@ -15,9 +15,9 @@ use super::topic::Partition;
 use super::{AssignedReader, Event, FAULTS_UNTIL, Mark, Member, RESULT, World};
 
 /// Time that an application has to finish the records of a revoked partition.
-const HAND_OVER: u64 = 1500;
+const HAND_OVER_MILLIS: u64 = 1500;
 /// Interval at which a member polls its timers and the topic.
-const TICK: u64 = 150;
+const TICK_MILLIS: u64 = 150;
 
 impl Member {
     fn reads_any(&self) -> bool {
@@ -33,8 +33,8 @@ impl World {
     pub(super) fn join(&mut self) {
         let session = self.next_entry(None).index;
         let partitions = self.count();
-        let commit_interval = Duration::from_millis(self.random.between(1, 2500));
-        let hand_over_within = Duration::from_millis(HAND_OVER);
+        let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
+        let hand_over_within = Duration::from_millis(HAND_OVER_MILLIS);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
         let group = Group::join(self.keys.clone(), session, settings, partitions, self.instant());
         let readers = SortedMap::new();
@@ -43,17 +43,17 @@ impl World {
             Member { group, readers, partitions, is_working: false, is_leaving: false, paused_until: 0 },
         );
         self.sessions.insert(session);
-        self.later(session, Event::Tick);
+        self.schedule(session, Event::Tick);
     }
 
     /// Ends a member. Its requests still arrive, and its session lasts for a while.
     pub(super) fn crash(&mut self, session: LogIndex) {
         self.members.remove(&session);
-        self.later(session, Event::Expire);
+        self.schedule(session, Event::Expire);
     }
 
     pub(super) fn pause(&mut self, session: LogIndex) {
-        let until = self.now + self.random.below(1000);
+        let until = self.now + self.rng.below(1000);
         if let Some(member) = self.members.get_mut(&session) {
             member.paused_until = until;
         }
@@ -63,7 +63,7 @@ impl World {
         let input = match event {
             Event::Expire => return self.end_session(session),
             Event::Transact(_) if !self.sessions.contains(&session) => {
-                return self.later(session, Event::Expired);
+                return self.schedule(session, Event::Expired);
             }
             Event::Transact(transaction) => {
                 GroupInput::Transacted(self.transact(Some(session), &transaction))
@@ -72,11 +72,11 @@ impl World {
             Event::Query(query) => {
                 let changes: Changes = self.query(&query);
                 if changes.changes.is_empty() {
-                    let retry_at = self.now + self.random.between(1, TICK);
+                    let retry_at = self.now + self.rng.between(1, TICK_MILLIS);
                     self.queue.push(retry_at, (session, Event::Query(query)));
                     return;
                 }
-                let is_delivered = self.random.chance(9, 10);
+                let is_delivered = self.rng.chance(9, 10);
                 GroupInput::Watched(is_delivered.then_some(changes))
             }
             Event::Read(..)
@@ -86,7 +86,7 @@ impl World {
             | Event::Leave
             | Event::Tick => {
                 let Some(mut member) = self.members.remove(&session) else { return };
-                if self.on_own_event(session, &mut member, event) {
+                if self.on_member_event(session, &mut member, event) {
                     self.members.insert(session, member);
                 } else {
                     self.crash(session);
@@ -97,11 +97,11 @@ impl World {
                 return;
             }
         };
-        self.later(session, Event::Input(input));
+        self.schedule(session, Event::Input(input));
     }
 
     /// Returns whether the member is still running.
-    fn on_own_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
+    fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
         let now = self.instant();
         if self.now < member.paused_until {
             self.queue.push(member.paused_until, (session, event));
@@ -126,7 +126,7 @@ impl World {
                 if member.group.deadline().is_some_and(|deadline| deadline <= now) {
                     member.group.handle_timeout(now);
                 }
-                self.queue.push(self.now + TICK, (session, Event::Tick));
+                self.queue.push(self.now + TICK_MILLIS, (session, Event::Tick));
             }
             Event::Expired => return false,
             Event::Query(_) | Event::Transact(_) | Event::Expire => unreachable!("these reach the map"),
@@ -142,18 +142,18 @@ impl World {
     fn drain(&mut self, session: LogIndex, member: &mut Member) -> bool {
         while let Some(output) = member.group.poll() {
             match output {
-                GroupOutput::Scan(scan) => self.later(session, Event::Query(Query::Scan(scan))),
+                GroupOutput::Scan(scan) => self.schedule(session, Event::Query(Query::Scan(scan))),
                 GroupOutput::Watch(range, after) => {
-                    self.later(session, Event::Query(Query::Watch { range, after }))
+                    self.schedule(session, Event::Query(Query::Watch { range, after }))
                 }
-                GroupOutput::Transact(transaction) => self.later(session, Event::Transact(transaction)),
+                GroupOutput::Transact(transaction) => self.schedule(session, Event::Transact(transaction)),
                 GroupOutput::Start { number, token, position } => {
                     let reader = position.map_or(Reader::new(StartAt::Earliest), Reader::resume);
                     member.readers.insert(number, AssignedReader { token, reader });
-                    self.later(session, Event::Read(number, token));
+                    self.schedule(session, Event::Read(number, token));
                 }
                 GroupOutput::Continue(number) => {
-                    self.later(session, Event::Read(number, member.readers[&number].token))
+                    self.schedule(session, Event::Read(number, member.readers[&number].token))
                 }
                 GroupOutput::Stop(number) => drop(member.readers.remove(&number)),
                 GroupOutput::Committed(_) => {
@@ -185,28 +185,29 @@ impl World {
             return;
         }
         let is_at_end = member.group.is_at_end();
-        let most = if self.works_in_pieces { 4 } else { usize::MAX };
-        let Some(records) = member.group.take_at_most(most) else { return };
+        let records_max = if self.works_in_chunks { 4 } else { usize::MAX };
+        let Some(records) = member.group.take_at_most(records_max) else { return };
         assert!(!is_at_end, "a member at the end of its partitions had records");
         member.is_working = true;
-        if self.has_failures && self.now < FAULTS_UNTIL && self.random.chance(1, 40) {
-            return self.queue.push(self.now + 2 * HAND_OVER, (session, Event::Worked(records)));
+        if self.has_failures && self.now < FAULTS_UNTIL && self.rng.chance(1, 40) {
+            return self.queue.push(self.now + 2 * HAND_OVER_MILLIS, (session, Event::Worked(records)));
         }
-        self.later(session, Event::Worked(records));
+        self.schedule(session, Event::Worked(records));
     }
 
-    fn finish(&mut self, member: &mut Member, worked: GroupRecords) {
-        let number = worked.position.partition().number;
-        let has_reader = member.readers.get(&number).is_some_and(|assigned| assigned.token == worked.token);
+    fn finish(&mut self, member: &mut Member, processed: GroupRecords) {
+        let number = processed.position.partition().number;
+        let has_reader =
+            member.readers.get(&number).is_some_and(|assigned| assigned.token == processed.token);
         assert_eq!(
-            member.group.reads(number, worked.token),
+            member.group.reads(number, processed.token),
             has_reader,
             "whether partition {number} is read"
         );
-        if self.works_in_pieces && member.group.has_work() {
-            return self.finish_piece(member, &worked);
+        if self.works_in_chunks && member.group.has_work() {
+            return self.finish_chunk(member, &processed);
         }
-        let values = worked.records.into_iter().map(|consumed| consumed.record.value);
+        let values = processed.records.into_iter().map(|consumed| consumed.record.value);
         if !member.group.has_work() {
             assert!(self.has_failures, "a partition was given up before its records were finished");
             self.mark(Mark::Slow);
@@ -233,14 +234,14 @@ impl World {
             partition.map(|partition| reader.answered(id, partition.epoch, partition.answer(&request)));
         match step.zip(reader.position().cloned()) {
             Some((ReaderStep::Records(records), position)) if !records.is_empty() => {
-                return self.later(
+                return self.schedule(
                     session,
                     Event::Input(GroupInput::Read(GroupRecords { records, position, token })),
                 );
             }
             Some((ReaderStep::Records(_), _)) | None => {
                 let delay_max = if self.now < FAULTS_UNTIL { 200 } else { 3000 };
-                let delay = self.random.between(1, delay_max);
+                let delay = self.rng.between(1, delay_max);
                 return self.queue.push(self.now + delay, (session, Event::Read(number, token)));
             }
             Some((ReaderStep::Again, _)) => {}
@@ -264,6 +265,6 @@ impl World {
                 }
             }
         }
-        self.later(session, Event::Read(number, token));
+        self.schedule(session, Event::Read(number, token));
     }
 }

@@ -12,8 +12,8 @@
 //! | Data that is committed together with a record is committed once. | unless the record temporarily left the log |
 //! | A partition has one owner, and the final assignments differ in size by at most one. | always |
 
+mod chunks;
 mod member;
-mod pieces;
 mod topic;
 
 use std::collections::BTreeSet;
@@ -56,16 +56,16 @@ marks! {
 
 /// Runs one seed, and prints what happens if `narrates` is set.
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut random = Seed::new(seed).stream("group", 0);
+    let mut rng = Seed::new(seed).stream("group", 0);
     // Some topics have more partitions than fit into one transaction.
-    let partitions = if random.chance(1, 40) { 300 } else { random.between(1, 6) };
+    let partitions = if rng.chance(1, 40) { 300 } else { rng.between(1, 6) };
     let mut world = World {
         now: 0,
         narrates,
-        has_failures: random.chance(2, 3),
-        commits_results: random.chance(1, 2),
-        works_in_pieces: Seed::new(seed).stream("pieces", 0).chance(1, 5),
-        random,
+        has_failures: rng.chance(2, 3),
+        commits_results: rng.chance(1, 2),
+        works_in_chunks: Seed::new(seed).stream("pieces", 0).chance(1, 5),
+        rng,
         queue: Queue::default(),
         map: KeyValue::default(),
         index: LogIndex::new(1),
@@ -84,12 +84,12 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 
 struct World {
     now: u64,
-    random: Stream,
+    rng: Stream,
     narrates: bool,
     has_failures: bool,
     /// Whether applications commit a result with each record.
     commits_results: bool,
-    works_in_pieces: bool,
+    works_in_chunks: bool,
     /// Events of members, by their sessions.
     queue: Queue<(LogIndex, Event)>,
     map: KeyValue,
@@ -141,8 +141,8 @@ enum Event {
 impl World {
     fn run(&mut self) {
         while self.now < FAULTS_UNTIL {
-            self.disturb();
-            let next = self.now + self.random.between(1, 30);
+            self.inject_event();
+            let next = self.now + self.rng.between(1, 30);
             self.run_until(next);
         }
         for partition in self.partitions.values_mut() {
@@ -154,9 +154,9 @@ impl World {
             let skipped = partition.values().into_iter().find(|value| !self.done.contains(value));
             assert!(skipped.is_none(), "the group has skipped record {skipped:?} of partition {number}");
         }
-        let shares: Vec<usize> = self.listed().iter().map(|member| member.partitions.len()).collect();
-        let least = self.partitions.len() / shares.len();
-        let is_even = shares.iter().all(|share| (least..=least + 1).contains(share));
+        let shares: Vec<usize> = self.stored_members().iter().map(|member| member.partitions.len()).collect();
+        let share_min = self.partitions.len() / shares.len();
+        let is_even = shares.iter().all(|share| (share_min..=share_min + 1).contains(share));
         assert!(
             is_even && shares.iter().sum::<usize>() == self.partitions.len(),
             "the shares are {shares:?}"
@@ -176,21 +176,21 @@ impl World {
         self.now = until;
     }
 
-    fn disturb(&mut self) {
+    fn inject_event(&mut self) {
         let count = self.count();
-        let number = u32::try_from(self.random.below(count.into())).unwrap_or_default();
-        let session = self.members.keys().nth(to_usize(self.random.below(4))).copied();
+        let number = u32::try_from(self.rng.below(count.into())).unwrap_or_default();
+        let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
         // The rolls from 180 on are failures.
-        let roll = self.random.below(if self.has_failures { 200 } else { 180 });
+        let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
         match (roll, session) {
             (0..8, None) => self.join(),
-            (0..6, Some(session)) => self.later(session, Event::Leave),
+            (0..6, Some(session)) => self.schedule(session, Event::Leave),
             (8, _) => drop(self.partitions.insert(count, Partition::default())),
-            (9..40, _) => partition.elect(&mut self.random),
-            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.random)),
-            (187..189, _) => partition.trim(&mut self.random),
-            (189, _) if self.random.chance(1, 4) => {
+            (9..40, _) => partition.elect(&mut self.rng),
+            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.rng)),
+            (187..189, _) => partition.trim(&mut self.rng),
+            (189, _) if self.rng.chance(1, 4) => {
                 self.topic = self.topic.next();
                 self.partitions = (0..=number).map(|number| (number, Partition::default())).collect();
             }
@@ -204,7 +204,7 @@ impl World {
             (192..195, Some(session)) => self.crash(session),
             (195..198, Some(session)) => self.pause(session),
             (198.., Some(session)) => self.end_session(session),
-            _ => partition.append(self.now, u32::try_from(self.random.between(1, 3)).unwrap_or(1)),
+            _ => partition.append(self.now, u32::try_from(self.rng.between(1, 3)).unwrap_or(1)),
         }
     }
 
@@ -217,9 +217,9 @@ impl World {
     }
 
     /// Schedules an event after a random network delay.
-    fn later(&mut self, session: LogIndex, event: Event) {
-        let longest = if self.now < FAULTS_UNTIL && self.random.chance(1, 8) { 300 } else { 5 };
-        self.queue.push(self.now + self.random.between(1, longest), (session, event));
+    fn schedule(&mut self, session: LogIndex, event: Event) {
+        let delay_max = if self.now < FAULTS_UNTIL && self.rng.chance(1, 8) { 300 } else { 5 };
+        self.queue.push(self.now + self.rng.between(1, delay_max), (session, event));
     }
 
     fn next_entry(&mut self, session: Option<LogIndex>) -> Context {
@@ -254,7 +254,7 @@ impl World {
             }
         }
         let mut owned = BTreeSet::new();
-        for number in self.listed().into_iter().flat_map(|member| member.partitions) {
+        for number in self.stored_members().into_iter().flat_map(|member| member.partitions) {
             assert!(owned.insert(number), "partition {number} has two owners");
         }
         done
@@ -265,7 +265,7 @@ impl World {
     }
 
     /// Returns the members in the map.
-    fn listed(&self) -> Vec<GroupMember> {
+    fn stored_members(&self) -> Vec<GroupMember> {
         let page: Page = self.query(&Query::Scan(Scan::of(self.keys.members())));
         page.entries
             .iter()

@@ -16,7 +16,7 @@ pub(super) struct Partition {
     batches: Vec<Batch>,
     start: Offset,
     /// Log of the leader before the last unclean election. Another one can bring it back.
-    other: Vec<Batch>,
+    previous_log: Vec<Batch>,
     /// End of the committed records as a new leader knows it, until it writes.
     pub(super) known_end: Option<Offset>,
 }
@@ -27,8 +27,9 @@ impl Partition {
     }
 
     pub(super) fn append(&mut self, name: u64, count: u32) {
-        let all: Vec<Record> =
-            (0..count).map(|place| Record { key: None, value: format!("{name}.{place}").into() }).collect();
+        let all: Vec<Record> = (0..count)
+            .map(|position| Record { key: None, value: format!("{name}.{position}").into() })
+            .collect();
         let first = self.end();
         let epoch = self.epoch;
         let time = WallSeconds::UNKNOWN;
@@ -37,33 +38,33 @@ impl Partition {
         self.known_end = None;
     }
 
-    pub(super) fn elect(&mut self, random: &mut Stream) {
+    pub(super) fn elect(&mut self, rng: &mut Stream) {
         self.epoch = self.epoch.next();
-        let end = self.any_boundary(random);
-        self.known_end = random.chance(1, 2).then_some(end);
+        let end = self.random_boundary(rng);
+        self.known_end = rng.chance(1, 2).then_some(end);
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
-    pub(super) fn elect_uncleanly(&mut self, random: &mut Stream) -> Vec<Bytes> {
+    pub(super) fn elect_uncleanly(&mut self, rng: &mut Stream) -> Vec<Bytes> {
         let before = self.values();
-        let end = self.any_boundary(random);
-        if self.other.is_empty() || random.chance(1, 2) {
-            self.other = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
+        let end = self.random_boundary(rng);
+        if self.previous_log.is_empty() || rng.chance(1, 2) {
+            self.previous_log = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
         }
-        core::mem::swap(&mut self.batches, &mut self.other);
-        self.elect(random);
+        core::mem::swap(&mut self.batches, &mut self.previous_log);
+        self.elect(rng);
         let after = self.values();
         before.into_iter().filter(|value| !after.contains(value)).collect()
     }
 
-    pub(super) fn trim(&mut self, random: &mut Stream) {
-        self.start = self.any_boundary(random);
+    pub(super) fn trim(&mut self, rng: &mut Stream) {
+        self.start = self.random_boundary(rng);
         self.known_end = None;
-        self.other.clear();
+        self.previous_log.clear();
     }
 
-    fn any_boundary(&self, random: &mut Stream) -> Offset {
-        let any = Offset::new(random.between(self.start.value(), self.end().value() + 1));
+    fn random_boundary(&self, rng: &mut Stream) -> Offset {
+        let any = Offset::new(rng.between(self.start.value(), self.end().value() + 1));
         self.batches.iter().map(Batch::end).rfind(|end| *end <= any).unwrap_or_default()
     }
 

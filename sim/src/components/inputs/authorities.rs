@@ -22,38 +22,37 @@ const NAMES: [(&[&str], bool); 5] = [
     (&[], false),
 ];
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
-    let root = issue(draws, "root", None, None);
+    let root = issue(rng, "root", None, None);
     // An earlier root has the same name, but another key.
-    let earlier = issue(draws, "root", None, None);
-    let intermediate = issue(draws, "intermediate", None, Some(&root));
-    let (names, has_holder) = *pick(draws, &NAMES);
-    let leaf = issue(draws, "leaf", Some(names), Some(&intermediate));
+    let earlier = issue(rng, "root", None, None);
+    let intermediate = issue(rng, "intermediate", None, Some(&root));
+    let (names, has_holder) = *pick(rng, &NAMES);
+    let leaf = issue(rng, "leaf", Some(names), Some(&intermediate));
 
-    let (signer, is_authority) =
-        *pick(draws, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
-    let has_root = draws.chance(1, 2);
-    let bundled_key = draws.chance(1, 2).then(|| signer.key().serialize_pem());
+    let (signer, is_authority) = *pick(rng, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
+    let has_root = rng.chance(1, 2);
+    let bundled_key = rng.chance(1, 2).then(|| signer.key().serialize_pem());
     let mut trusted = vec![signer.pem(), earlier.pem()];
     if has_root {
         trusted.push(root.pem());
     }
     trusted.extend(bundled_key);
-    save(draws, &path("ca.pem"), trusted);
+    save(rng, &path("ca.pem"), trusted);
     assert!(!Authority::exists(directory.path()), "a CA needs its key");
-    save(draws, &path("ca.key"), vec![signer.key().serialize_pem()]);
+    save(rng, &path("ca.key"), vec![signer.key().serialize_pem()]);
     let found = Authority::read(directory.path()).map(|authority| authority.has_root());
     assert_eq!(found.ok(), is_authority.then_some(has_root), "wrong verdict on the chain of a CA");
 
-    save(draws, &path("ca.pem"), vec![root.pem()]);
+    save(rng, &path("ca.pem"), vec![root.pem()]);
     let mut chain = vec![leaf.pem(), intermediate.pem(), earlier.pem()];
     if has_root {
         chain.push(root.pem());
     }
-    save(draws, &path("own.pem"), chain);
-    save(draws, &path("own.key"), vec![leaf.key().serialize_pem()]);
+    save(rng, &path("own.pem"), chain);
+    save(rng, &path("own.key"), vec![leaf.key().serialize_pem()]);
     let read = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
         .map_err(|error| error.to_string());
     assert_eq!(CertificateId::read(&path("own.pem")).is_ok(), has_holder, "the ID of the holder of a chain");
@@ -64,12 +63,12 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
 
 /// Creates a certificate with these DNS names, or else that of a CA.
 fn issue(
-    draws: &mut Stream,
+    rng: &mut Stream,
     subject: &str,
     names: Option<&[&str]>,
     issuer: Option<&Certificate>,
 ) -> Certificate {
-    let (key, _) = key_pair(Seed::new(draws.draw())).expect("a valid key");
+    let (key, _) = key_pair(Seed::new(rng.draw())).expect("a valid key");
     let dns_names: Vec<String> = names.unwrap_or_default().iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(dns_names).expect("valid names");
     params.distinguished_name.push(DnType::CommonName, subject);

@@ -14,11 +14,11 @@ use crate::cluster::world::identities::{Holder, authority, credentials};
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
     let text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
-    let principal = pick(draws, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
+    let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
     let old = credentials(Holder { principal, certificate: 1 }, 0);
     let latest = credentials(Holder { principal, certificate: 2 }, 0);
     assert!(!Authority::exists(directory.path()));
@@ -28,11 +28,11 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
 
     // The sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![text("ca.pem")], Vec::new(), Vec::new()];
-    let has_old = draws.chance(1, 2);
+    let has_old = rng.chance(1, 2);
     let holders = if has_old { vec![&latest, &old] } else { vec![&latest] };
     for holder in holders {
         // An earlier key passes its mode on, but an empty file does not make a key public.
-        let (earlier, mode) = *pick(draws, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
+        let (earlier, mode) = *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
         fs::write(path("own.key"), earlier).expect("a writable directory");
         fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
         holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
@@ -41,14 +41,14 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         files[1].push(text("own.pem"));
         files[2].push(text("own.key"));
     }
-    let is_sound = draws.chance(2, 3);
+    let is_sound = rng.chance(2, 3);
     if !is_sound {
-        damage(draws, &mut files);
+        damage(rng, &mut files);
     }
-    let names = if draws.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
+    let names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
     for name in names {
         let sections = names.iter().zip(&files).filter(|(other, _)| **other == name).flat_map(|(_, it)| it);
-        save(draws, &path(name), sections.cloned().collect());
+        save(rng, &path(name), sections.cloned().collect());
     }
     let [trusted, certificate, key] = names.map(path);
     let read = Credentials::read(&trusted, &certificate, &key);
@@ -58,7 +58,7 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
 
     assert!(read != read.clone().trusting(&credentials(Holder { principal, certificate: 2 }, 1)));
-    let unusable = directory.path().join(pick(draws, &["absent", ".", "loop"]));
+    let unusable = directory.path().join(pick(rng, &["absent", ".", "loop"]));
     std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
     assert!(Credentials::read(&trusted, &unusable, &key).is_err(), "{unusable:?} was read");
     assert_eq!(
@@ -68,18 +68,18 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     );
 
     // A service may read its file through another name.
-    let link = if draws.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
+    let link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
     link(key.clone(), path("link")).expect("a writable directory");
     read.write(&key, &key).expect("a writable directory");
     let again = Credentials::read(&path("link"), &path("link"), &path("link"));
     assert!(again.is_ok_and(|again| again == latest), "a link does not lead to the new credentials");
 }
 
-fn damage(draws: &mut Stream, files: &mut [Vec<String>; 3]) {
-    let (file, from, to) = match draws.below(3) {
-        0 => return files[below(draws, 3)].clear(),
+fn damage(rng: &mut Stream, files: &mut [Vec<String>; 3]) {
+    let (file, from, to) = match rng.below(3) {
+        0 => return files[below(rng, 3)].clear(),
         1 => (2, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
-        _ => (below(draws, 3), "\n-----END", "!\n-----END"),
+        _ => (below(rng, 3), "\n-----END", "!\n-----END"),
     };
     for section in &mut files[file] {
         *section = section.replace(from, to);
@@ -87,11 +87,11 @@ fn damage(draws: &mut Stream, files: &mut [Vec<String>; 3]) {
 }
 
 /// Writes sections in a random order, as one of several editors would.
-pub(super) fn save(draws: &mut Stream, path: &Path, mut sections: Vec<String>) {
-    sections.sort_by_cached_key(|_| draws.draw());
-    let line_break = *pick(draws, &["\n", "\r\n", "\r", "\n    "]);
+pub(super) fn save(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
+    sections.sort_by_cached_key(|_| rng.draw());
+    let line_break = *pick(rng, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);
-    let bytes = match draws.below(3) {
+    let bytes = match rng.below(3) {
         0 => format!("\u{feff}{text}").into_bytes(),
         1 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         _ => text.into_bytes(),

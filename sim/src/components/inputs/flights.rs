@@ -7,24 +7,24 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::Proposal;
 
 use super::marks::Mark;
-use super::node::Single;
+use super::node::SingleNode;
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
 const SECRET: &str = "a value that belongs to the user";
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    let payloads = *pick(draws, &[Payloads::Hashed, Payloads::Whole]);
-    let file = record(draws, payloads);
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+    let payloads = *pick(rng, &[Payloads::Hashed, Payloads::Whole]);
+    let file = record(rng, payloads);
     let has_secret = String::from_utf8_lossy(&file).contains(SECRET);
     assert_eq!(has_secret, payloads == Payloads::Whole, "whether a recording contains the user's data");
     for _ in 0..4 {
         let mut damaged = file.clone();
-        let reach = *pick(draws, &[32, file.len()]);
-        match draws.below(4) {
-            0 => damaged.truncate(below(draws, reach)),
+        let reach = *pick(rng, &[32, file.len()]);
+        match rng.below(4) {
+            0 => damaged.truncate(below(rng, reach)),
             1 => damaged.push(0),
-            _ => damaged[below(draws, reach)] ^= 1 << draws.below(8),
+            _ => damaged[below(rng, reach)] ^= 1 << rng.below(8),
         }
         let is_detected = !matches!(Flight::decode(&damaged), Ok(_) | Err(FlightError::Malformed(_)));
         assert!(is_detected, "the damage of a recording went unnoticed");
@@ -33,24 +33,24 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     assert_eq!(first_difference(&flight), None, "an intact recording does not replay");
     let outputs: Vec<usize> =
         (0..flight.steps.len()).filter(|at| matches!(flight.steps[*at], Step::Output(_))).collect();
-    let at = *pick(draws, &outputs);
-    let other = *pick(draws, &outputs);
+    let at = *pick(rng, &outputs);
+    let other = *pick(rng, &outputs);
     let is_same = flight.steps[at] == flight.steps[other];
     flight.steps[at] = if is_same { Step::Settled } else { flight.steps[other].clone() };
     assert_eq!(first_difference(&flight), Some(at), "a replay misses a changed output");
     marks.add(Mark::DifferenceFound, 1);
 }
 
-fn record(draws: &mut Stream, payloads: Payloads) -> Vec<u8> {
-    let mut single = Single::start(Seed::new(draws.draw()));
-    single.ring = Some(Ring::new(1 << 20, payloads, Key::draw(draws)));
-    for _ in 0..draws.between(2, 5) {
-        if draws.chance(1, 3) {
-            let reply = single.ask(Request::snapshot());
+fn record(rng: &mut Stream, payloads: Payloads) -> Vec<u8> {
+    let mut single = SingleNode::start(Seed::new(rng.draw()));
+    single.ring = Some(Ring::new(1 << 20, payloads, Key::draw(rng)));
+    for _ in 0..rng.between(2, 5) {
+        if rng.chance(1, 3) {
+            let reply = single.send_request(Request::snapshot());
             assert!(!matches!(reply, Reply::Rejected(_)), "a snapshot failed: {reply:?}");
         }
-        let command = Command::Put { key: draws.below(3).to_string().into(), value: SECRET.into() };
-        let reply = single.ask(Request::Propose(Proposal::Command(command.encode())));
+        let command = Command::Put { key: rng.below(3).to_string().into(), value: SECRET.into() };
+        let reply = single.send_request(Request::Propose(Proposal::Command(command.encode())));
         assert!(matches!(reply, Reply::Done { .. }), "a write failed: {reply:?}");
     }
     let tape = single.ring.and_then(|mut ring| ring.take(Reason::Asked)).expect("the node was recorded");

@@ -28,22 +28,22 @@ const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
     ("z", None),
 ];
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    let grants: Vec<Grant> = (0..draws.below(4)).map(|_| draw_grant(draws)).collect();
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+    let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
-    let access = *pick(draws, &[Access::Read, Access::Write]);
+    let access = *pick(rng, &[Access::Read, Access::Write]);
     let is_granted = |key: &str, owner: Option<(Resource, &str)>| {
         grants.iter().filter(|grant| grant.access >= access).any(|grant| {
             let is_direct = covers(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
             is_direct || owner.is_some_and(|(resource, name)| covers(grant, resource, name))
         })
     };
-    let (key, owner) = *pick(draws, &KEYS);
-    let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(draws, &[1, 1, 500])) };
+    let (key, owner) = *pick(rng, &KEYS);
+    let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(rng, &[1, 1, 500])) };
     let is_allowed = allows(&grants, access, Range::key(key.clone()));
     assert_eq!(is_allowed, is_granted(&key, owner), "{access} of {key:?} with {grants:?}");
 
-    let (start, range) = draw_range(draws);
+    let (start, range) = random_range(rng);
     if allows(&grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
         for (key, owner) in KEYS {
@@ -53,32 +53,32 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     }
 }
 
-pub(super) fn draw_grant(draws: &mut Stream) -> Grant {
-    let access = *pick(draws, &[Access::Read, Access::Write]);
-    let resource = *pick(draws, &[Resource::Key, Resource::Key, Resource::Lock, Resource::Group]);
-    match draws.below(3) {
-        0 => Grant::exact(access, resource, random_key(draws)),
-        1 => Grant::new(access, resource, random_key(draws)),
-        _ => Grant::new(access, resource, *pick(draws, &["", "a", "r"])),
+pub(super) fn random_grant(rng: &mut Stream) -> Grant {
+    let access = *pick(rng, &[Access::Read, Access::Write]);
+    let resource = *pick(rng, &[Resource::Key, Resource::Key, Resource::Lock, Resource::Group]);
+    match rng.below(3) {
+        0 => Grant::exact(access, resource, random_key(rng)),
+        1 => Grant::new(access, resource, random_key(rng)),
+        _ => Grant::new(access, resource, *pick(rng, &["", "a", "r"])),
     }
 }
 
-fn random_key(draws: &mut Stream) -> &'static str {
-    let (key, _) = *pick(draws, &KEYS);
+fn random_key(rng: &mut Stream) -> &'static str {
+    let (key, _) = *pick(rng, &KEYS);
     key
 }
 
 /// Draws a range and checks which keys it contains. Also returns its start.
-fn draw_range(draws: &mut Stream) -> (&'static str, Range) {
-    let start = random_key(draws);
-    let end = random_key(draws);
-    let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match draws.below(4) {
+fn random_range(rng: &mut Stream) -> (&'static str, Range) {
+    let start = random_key(rng);
+    let end = random_key(rng);
+    let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match rng.below(4) {
         0 => (start, Range::key(start), &|key| key == start),
         1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
         2 => (start, Range::between(start, end), &|key| start <= key && key < end),
         _ => ("", Range::all(), &|_| true),
     };
-    let from = if draws.chance(1, 3) { random_key(draws) } else { "" };
+    let from = if rng.chance(1, 3) { random_key(rng) } else { "" };
     let range = range.starting_at(from.into());
     for (key, _) in KEYS {
         assert_eq!(range.contains(key.as_bytes()), contains(key) && key >= from, "{key} in {range:?}");

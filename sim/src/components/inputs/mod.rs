@@ -47,9 +47,9 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
             if narrates {
                 println!("checking {name}");
             }
-            let mut draws = Seed::new(seed).stream(name, 0);
+            let mut rng = Seed::new(seed).stream(name, 0);
             for _ in 0..cases {
-                check(&mut draws, &mut marks);
+                check(&mut rng, &mut marks);
             }
         }
     });

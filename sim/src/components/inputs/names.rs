@@ -16,8 +16,8 @@ use super::marks::Mark;
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    let text = draw(draws);
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+    let text = random_name(rng);
     let name = parse::<ClusterName>(&text, is_label(&text));
     marks.add(Mark::NameAccepted, u64::from(name.is_some()));
     parse::<Principal>(&text, is_principal(&text));
@@ -32,19 +32,19 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     }
 }
 
-fn draw(draws: &mut Stream) -> String {
-    let stem = match draws.below(4) {
-        0 => "a".repeat(*pick(draws, &[0, 1, 63, 64, 255, 256])),
-        1 => format!("{:016x}{:016X}", draws.draw(), draws.draw()),
-        _ => (*pick(draws, &["node-1", "client", "localhost", "127.0.0.1", "10.0.0.1", "[::1]", "::1"]))
+fn random_name(rng: &mut Stream) -> String {
+    let stem = match rng.below(4) {
+        0 => "a".repeat(*pick(rng, &[0, 1, 63, 64, 255, 256])),
+        1 => format!("{:016x}{:016X}", rng.draw(), rng.draw()),
+        _ => (*pick(rng, &["node-1", "client", "localhost", "127.0.0.1", "10.0.0.1", "[::1]", "::1"]))
             .to_owned(),
     };
-    let suffix = pick(draws, &["", "", ":0", ":1", ":65535", ":65536", ".client", ".operator", ".node-1"]);
+    let suffix = pick(rng, &["", "", ":0", ":1", ":65535", ":65536", ".client", ".operator", ".node-1"]);
     let mut letters: Vec<char> = stem.chars().chain(suffix.chars()).collect();
-    for _ in 0..draws.below(3) {
-        let start = below(draws, letters.len() + 1);
-        let end = letters.len().min(start + below(draws, 2));
-        letters.splice(start..end, "--.:[]+0aZ_ \né".chars().nth(below(draws, 16)));
+    for _ in 0..rng.below(3) {
+        let start = below(rng, letters.len() + 1);
+        let end = letters.len().min(start + below(rng, 2));
+        letters.splice(start..end, "--.:[]+0aZ_ \né".chars().nth(below(rng, 16)));
     }
     letters.into_iter().collect()
 }

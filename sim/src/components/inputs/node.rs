@@ -14,7 +14,7 @@ use rivven_cluster::time::Instant;
 
 use crate::cluster::world::identities::node_id;
 
-pub(super) struct Single {
+pub(super) struct SingleNode {
     pub(super) node: Node<KeyValue>,
     pub(super) ring: Option<Ring>,
     now: Instant,
@@ -27,13 +27,13 @@ pub(super) fn config() -> Config {
     config
 }
 
-impl Single {
+impl SingleNode {
     /// Starts the node, and runs it until it leads at the latest feature level.
-    pub(super) fn start(seed: Seed) -> Single {
+    pub(super) fn start(seed: Seed) -> SingleNode {
         let now = Instant::ORIGIN;
         let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), now)
             .expect("valid settings");
-        let mut single = Single { node, ring: None, now, last_request: RequestId::default() };
+        let mut single = SingleNode { node, ring: None, now, last_request: RequestId::default() };
         single.drain();
         while single.node.metadata().feature_level() < FEATURE_LEVEL {
             assert!(single.now < now + Duration::from_secs(60), "the node does not form a cluster");
@@ -45,7 +45,7 @@ impl Single {
     }
 
     /// Sends the request of an operator.
-    pub(super) fn ask(&mut self, request: Request) -> Reply {
+    pub(super) fn send_request(&mut self, request: Request) -> Reply {
         self.last_request = self.last_request.next();
         self.handle(Input::Request { id: self.last_request, from: Caller::Operator, request });
         let [reply] = self.drain().try_into().expect("a request has one reply");

@@ -8,9 +8,9 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
-use super::grants::draw_grant;
+use super::grants::random_grant;
 use super::marks::Mark;
-use super::node::Single;
+use super::node::SingleNode;
 use crate::components::Counts;
 use crate::components::envelope::{self, CHANGE_POLICY};
 use crate::kit::runtime::choice::pick;
@@ -21,18 +21,18 @@ const REVOCATIONS_MAX: usize = 16_384;
 const GRANTS_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let client = |number| format!("{number}.client").parse().expect("a principal");
-    let mut changes = match draws.below(200) {
+    let mut changes = match rng.below(200) {
         0 => (0..REVOCATIONS_MAX).map(|number| Change::Revoke(Revocation::Name(client(number)))).collect(),
         1..=4 => (0..CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect(),
         _ => Vec::new(),
     };
-    changes.extend((0..30).map(|_| draw_change(draws)));
-    let mut single = Single::start(Seed::new(draws.draw()));
+    changes.extend((0..30).map(|_| random_change(rng)));
+    let mut single = SingleNode::start(Seed::new(rng.draw()));
     let mut model = Model::default();
     for change in changes {
-        match (model.apply(&change), single.ask(envelope::request(CHANGE_POLICY, &change))) {
+        match (model.apply(&change), single.send_request(envelope::request(CHANGE_POLICY, &change))) {
             (Ok(()), Reply::Done { .. }) => {}
             (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
                 let mark = if matches!(change, Change::Revoke(_)) {
@@ -51,17 +51,17 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     assert!(clients.eq(model.clients), "the grants differ from the model");
 }
 
-fn draw_change(draws: &mut Stream) -> Change {
+fn random_change(rng: &mut Stream) -> Change {
     let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
-    let principal = pick(draws, &names).parse().expect("a principal");
+    let principal = pick(rng, &names).parse().expect("a principal");
     let grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
-    let grants = match draws.below(12) {
-        0 => (0..*pick(draws, &[GRANTS_MAX, GRANTS_MAX + 1])).map(grant).collect(),
-        1 => vec![grant(*pick(draws, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
+    let grants = match rng.below(12) {
+        0 => (0..*pick(rng, &[GRANTS_MAX, GRANTS_MAX + 1])).map(grant).collect(),
+        1 => vec![grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
         2..=5 => vec![grant(1)],
-        _ => vec![draw_grant(draws)],
+        _ => vec![random_grant(rng)],
     };
-    match draws.below(8) {
+    match rng.below(8) {
         0 | 1 => Change::Restrict(principal, grants),
         2 => Change::Grant(principal, grants),
         3 => Change::Withdraw(principal, grants),

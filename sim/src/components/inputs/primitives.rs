@@ -10,12 +10,12 @@ use super::marks::Mark;
 use crate::components::Counts;
 use crate::kit::runtime::choice::{below, pick};
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    check_tape(draws);
-    check_map(draws);
-    if draws.chance(1, 32) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+    check_tape(rng);
+    check_map(rng);
+    if rng.chance(1, 32) {
         let id = 1;
-        let request = Request::Query { query: vec![0; FRAME_BYTES_MAX - below(draws, 14)].into() };
+        let request = Request::Query { query: vec![0; FRAME_BYTES_MAX - below(rng, 14)].into() };
         let is_too_long = codec::encoded_length(&(id, &request)) > FRAME_BYTES_MAX;
         assert_eq!(Frame::Request { id, request }.encode().is_err(), is_too_long, "wrong limit of a frame");
         marks.add(Mark::FrameTooLong, u64::from(is_too_long));
@@ -23,25 +23,25 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
 }
 
 /// A tape can dictate any draw. After it, the stream continues as if there had been no tape.
-fn check_tape(draws: &mut Stream) {
-    let (bound, width) = *pick(draws, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
-    let values = [draws.below(bound), bound - 1];
+fn check_tape(rng: &mut Stream) {
+    let (bound, width) = *pick(rng, &[(256, 1), (257, 2), (65_536, 2), (65_537, 8), ((1 << 63) + 1, 8)]);
+    let values = [rng.below(bound), bound - 1];
     let tape = values.map(|value| value.to_le_bytes()[..width].to_vec()).concat();
-    let mut taped = draws.clone().behind(&tape);
-    for value in values.into_iter().chain([draws.below(bound)]) {
+    let mut taped = rng.clone().behind(&tape);
+    for value in values.into_iter().chain([rng.below(bound)]) {
         assert_eq!(taped.below(bound), value, "wrong draw below {bound}");
     }
 }
 
 /// A shared map behaves like an ordered one, and a change does not affect its copies.
-fn check_map(draws: &mut Stream) {
+fn check_map(rng: &mut Stream) {
     let mut map = SharedMap::default();
     let mut model = SortedMap::new();
     for _ in 0..32 {
         let copy = map.clone();
         let before = model.clone();
-        let key = draws.below(8);
-        let value = draws.below(3);
+        let key = rng.below(8);
+        let value = rng.below(3);
         if value == 0 {
             assert_eq!(map.remove(&key), model.remove(&key), "wrong removed value");
         } else {

@@ -15,18 +15,18 @@ const HEXADECIMAL: &str = "0123456789abcdef";
 const BASE64: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 const LINE_BREAKS: [&str; 8] = ["\n", "\r\n", " ", "", "\\n", "\n    ", "\", \"", "%0A"];
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
-    let before = draw_harmless(draws);
-    let after = draw_harmless(draws);
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
+    let before = random_harmless_text(rng);
+    let after = random_harmless_text(rng);
     let quote = |value: &str| format!("{before}: {value} is wrong: {after}");
     assert_eq!(redact(&quote("it")), quote("it"), "harmless text was redacted");
-    let (secret, placeholder) = if draws.chance(1, 6) {
+    let (secret, placeholder) = if rng.chance(1, 6) {
         (
-            format!("rivven1-prod-{}-{}", word(draws, &[HEXADECIMAL], 40), word(draws, &[HEXADECIMAL], 44)),
+            format!("rivven1-prod-{}-{}", word(rng, &[HEXADECIMAL], 40), word(rng, &[HEXADECIMAL], 44)),
             "<token>",
         )
     } else {
-        (draw_key(draws), "<key material>")
+        (random_key_material(rng), "<key material>")
     };
     assert_eq!(redact(&quote(&secret)), quote(placeholder), "wrong redaction of {secret:?}");
     let error = secret.parse::<ClusterName>().expect_err("a secret is no name").to_string();
@@ -34,40 +34,35 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
     marks.add(Mark::Redacted, 1);
 }
 
-fn draw_harmless(draws: &mut Stream) -> String {
-    match draws.below(5) {
-        0 => format!("/var/lib/volumes/{}/_data", word(draws, &[HEXADECIMAL], 64)),
-        1 => word(draws, &[HEXADECIMAL], 64).to_uppercase(),
-        2 => word(draws, &["/", UPPER, LOWER, DIGITS, UPPER, LOWER], 48),
-        3 => format!("rivven1-{}:9093", word(draws, &[LOWER], 8)),
-        _ => word(draws, &[UPPER, LOWER, LOWER, LOWER, LOWER, LOWER, LOWER], 40),
+fn random_harmless_text(rng: &mut Stream) -> String {
+    match rng.below(5) {
+        0 => format!("/var/lib/volumes/{}/_data", word(rng, &[HEXADECIMAL], 64)),
+        1 => word(rng, &[HEXADECIMAL], 64).to_uppercase(),
+        2 => word(rng, &["/", UPPER, LOWER, DIGITS, UPPER, LOWER], 48),
+        3 => format!("rivven1-{}:9093", word(rng, &[LOWER], 8)),
+        _ => word(rng, &[UPPER, LOWER, LOWER, LOWER, LOWER, LOWER, LOWER], 40),
     }
 }
 
-fn draw_key(draws: &mut Stream) -> String {
-    let line_break = *pick(draws, &LINE_BREAKS);
-    match draws.below(5) {
-        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", word(draws, &[BASE64], 43)),
-        1 => word(draws, &[HEXADECIMAL], 96),
-        2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", word(draws, &[BASE64, "\x01\x7f\n"], 30)),
+fn random_key_material(rng: &mut Stream) -> String {
+    let line_break = *pick(rng, &LINE_BREAKS);
+    match rng.below(5) {
+        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", word(rng, &[BASE64], 43)),
+        1 => word(rng, &[HEXADECIMAL], 96),
+        2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", word(rng, &[BASE64, "\x01\x7f\n"], 30)),
         3 => {
-            let body = [64, 64, 20].map(|length| word(draws, &[BASE64], length)).join(line_break);
+            let body = [64, 64, 20].map(|length| word(rng, &[BASE64], length)).join(line_break);
             ["-----BEGIN PRIVATE KEY-----", &body, "-----END PRIVATE KEY-----"].join(line_break)
         }
         // Without markers, a key is recognized by its statistics. These lines are certain to look random.
         _ => {
-            let lengths = [64, 64, 4 + 4 * below(draws, 16)];
-            lengths.map(|length| word(draws, &[UPPER, LOWER, DIGITS], length)).join(line_break)
+            let lengths = [64, 64, 4 + 4 * below(rng, 16)];
+            lengths.map(|length| word(rng, &[UPPER, LOWER, DIGITS], length)).join(line_break)
         }
     }
 }
 
 /// Draws each letter from the next of the alphabets.
-fn word(draws: &mut Stream, alphabets: &[&str], length: usize) -> String {
-    alphabets
-        .iter()
-        .cycle()
-        .take(length)
-        .map(|letters| char::from(*pick(draws, letters.as_bytes())))
-        .collect()
+fn word(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
+    alphabets.iter().cycle().take(length).map(|letters| char::from(*pick(rng, letters.as_bytes()))).collect()
 }

@@ -15,21 +15,21 @@ use super::node::config;
 use crate::components::Counts;
 use crate::kit::runtime::choice::pick;
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let mut partitioning =
-        Partitioning { weight: *pick(draws, &[0, 1, 1, u32::MAX]), ..Partitioning::default() };
+        Partitioning { weight: *pick(rng, &[0, 1, 1, u32::MAX]), ..Partitioning::default() };
     let usual = partitioning.settings.beat_interval;
-    let beat_interval = *pick(draws, &[usual, usual, usual, Duration::from_nanos(1), Duration::MAX]);
+    let beat_interval = *pick(rng, &[usual, usual, usual, Duration::from_nanos(1), Duration::MAX]);
     partitioning.settings.beat_interval = beat_interval;
     let mut config = config();
-    config.limits.proposals_max = *pick(draws, &[0, 1, 100, usize::MAX]);
-    config.gossip = draws.chance(1, 2).then(|| Gossip {
+    config.limits.proposals_max = *pick(rng, &[0, 1, 100, usize::MAX]);
+    config.gossip = rng.chance(1, 2).then(|| Gossip {
         cluster: "inputs".parse().expect("a name"),
         address: ([10, 0, 0, 1], 1).into(),
         seeds: BTreeSet::new(),
         zone: 0,
         timing: Timing::LAN,
-        datagram_max: *pick(draws, &[511, 512, 65_000, 65_001]),
+        datagram_max: *pick(rng, &[511, 512, 65_000, 65_001]),
     });
     let is_partitioning_valid = partitioning.weight > 0 && beat_interval == usual;
     let is_gossip_valid =
@@ -41,14 +41,14 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         Node::start(config.clone(), Seed::new(1), Durable::default(), KeyValue::default(), Instant::ORIGIN);
     assert_eq!(started.is_ok(), is_valid, "starting with {config:?}");
     marks.add(Mark::SettingsAccepted, u64::from(is_valid));
-    check_rules(draws);
+    check_rules(rng);
 }
 
 /// A binary runs the versions that it supports of its own state machine. Otherwise the error says what it supports.
-fn check_rules(draws: &mut Stream) {
-    let name = *pick(draws, &["", "shop", "store"]);
-    let latest = *pick(draws, &[2, 3]);
-    let version = *pick(draws, &[1, 2, 3, 4]);
+fn check_rules(rng: &mut Stream) {
+    let name = *pick(rng, &["", "shop", "store"]);
+    let latest = *pick(rng, &[2, 3]);
+    let version = *pick(rng, &[1, 2, 3, 4]);
     let is_supported = name == "store" && (2..=latest).contains(&version);
     let Err(error) = Rules::new(name, 2..=latest).check(&RulesInForce::new("store", version)) else {
         assert!(is_supported, "{name:?} runs version {version}");

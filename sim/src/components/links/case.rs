@@ -66,11 +66,11 @@ impl Case {
             neighbor: None,
             has_diverged: false,
         };
-        let mut random = Seed::new(seed).stream("link", 0);
-        let round_trip = Duration::from_millis(random.between(2, 201));
-        let record_bytes = 1000 << random.below(7);
-        let queue = Duration::from_millis(10 << random.below(10));
-        let neighbor = match (corner.transfer, random.chance(1, 2)) {
+        let mut rng = Seed::new(seed).stream("link", 0);
+        let round_trip = Duration::from_millis(rng.between(2, 201));
+        let record_bytes = 1000 << rng.below(7);
+        let queue = Duration::from_millis(10 << rng.below(10));
+        let neighbor = match (corner.transfer, rng.chance(1, 2)) {
             (Transfer::CatchUp, _) => None,
             (Transfer::Produce, true) if corner.partitions == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
@@ -79,8 +79,7 @@ impl Case {
             (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
-        let has_diverged =
-            corner.transfer == Transfer::CatchUp && corner.partitions == 1 && random.chance(2, 3);
+        let has_diverged = corner.transfer == Transfer::CatchUp && corner.partitions == 1 && rng.chance(2, 3);
         let drawn = Case { round_trip, record_bytes, queue, neighbor, has_diverged, ..corner };
         if seed <= CORNERS { corner } else { drawn }
     }
@@ -89,7 +88,7 @@ impl Case {
     pub(super) fn records(&self) -> u64 {
         let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
         let rounds = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
-        let bytes = (self.bytes_per_milli() * millis).max(6_000_000).max(self.first_round() * rounds);
+        let bytes = (self.bytes_per_milli() * millis).max(6_000_000).max(self.first_round_bytes() * rounds);
         bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
     }
 
@@ -99,7 +98,7 @@ impl Case {
     }
 
     /// Returns the bytes of one full batch of each partition.
-    pub(super) fn first_round(&self) -> u64 {
+    pub(super) fn first_round_bytes(&self) -> u64 {
         BATCH_BYTES * u64::from(self.partitions)
     }
 
@@ -108,7 +107,7 @@ impl Case {
     }
 
     /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
-    pub(super) fn used_min(&self) -> u64 {
+    pub(super) fn used_percent_min(&self) -> u64 {
         if self.queue <= Duration::from_millis(20) { 50 } else { 70 }
     }
 

@@ -91,12 +91,12 @@ impl Cluster {
             (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
         );
         config.partitioning = Some(Partitioning::default());
-        let seams = self.environment(host, Some(PORT));
+        let environment = self.environment(host, Some(PORT));
         let own_client = self.environment(host, None);
         let (storage, mut durable) = self.media.entry(host).or_default().open();
         let missing = (self.overloaded == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
-        let parts = Parts { seams, gossip: None, storage, durable, clock: self.wire.clone() };
+        let parts = Parts { seams: environment, gossip: None, storage, durable, clock: self.wire.clone() };
         let builder = NodeBuilder::new(
             config,
             address(host, PORT),
@@ -195,17 +195,18 @@ impl Cluster {
     }
 
     /// Waits until the disk of a node has this many records.
-    pub(super) async fn has_records(&self, host: u8, count: u64) {
+    pub(super) async fn wait_for_records(&self, host: u8, count: u64) {
         while self.records(host) < count {
             sleep(TICK).await;
         }
     }
 
     /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
-    pub(super) async fn has_heard_leaders(&self, host: u8, partitions: u32) -> u64 {
-        let has_heard =
-            |leader| self.media[&host].begun().into_iter().any(|number| leader_of(number) == leader);
-        while !(0..partitions).map(leader_of).all(has_heard) {
+    pub(super) async fn wait_for_all_leaders(&self, host: u8, partitions: u32) -> u64 {
+        let has_sent_records = |leader| {
+            self.media[&host].nonempty_partitions().into_iter().any(|number| leader_of(number) == leader)
+        };
+        while !(0..partitions).map(leader_of).all(has_sent_records) {
             sleep(TICK).await;
         }
         self.records(host)
@@ -217,7 +218,7 @@ pub(in crate::components) async fn manager(client: Client) -> Arc<PartitionManag
 }
 
 /// Panics when one of these tasks does, and never returns.
-pub(super) async fn pass_on_panics(tasks: &mut JoinSet<()>) {
+pub(super) async fn propagate_panics(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             std::panic::resume_unwind(error.into_panic());

@@ -30,12 +30,12 @@ struct Content {
 /// The disk of one process.
 pub(super) struct MemoryDisk {
     medium: Medium,
-    under_way: VecDeque<(Instant, Completion)>,
+    in_flight: VecDeque<(Instant, Completion)>,
 }
 
 impl Medium {
     pub(super) fn open(&self) -> (MemoryDisk, Durable) {
-        let disk = MemoryDisk { medium: self.clone(), under_way: VecDeque::new() };
+        let disk = MemoryDisk { medium: self.clone(), in_flight: VecDeque::new() };
         (disk, lock(&self.0).durable.clone())
     }
 
@@ -45,7 +45,7 @@ impl Medium {
     }
 
     /// Returns the partitions that have records.
-    pub(super) fn begun(&self) -> Vec<u32> {
+    pub(super) fn nonempty_partitions(&self) -> Vec<u32> {
         self.lengths().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
     }
 
@@ -58,7 +58,7 @@ impl Medium {
 
 impl MemoryDisk {
     fn complete(&mut self, completion: Completion) {
-        self.under_way.push_back((Instant::now() + LATENCY, completion));
+        self.in_flight.push_back((Instant::now() + LATENCY, completion));
     }
 }
 
@@ -89,9 +89,9 @@ impl Disk for MemoryDisk {
     }
 
     async fn completed(&mut self) -> Completion {
-        let Some((due, _)) = self.under_way.front() else { return core::future::pending().await };
+        let Some((due, _)) = self.in_flight.front() else { return core::future::pending().await };
         sleep_until(*due).await;
-        let (_, completion) = self.under_way.pop_front().expect("it was the first");
+        let (_, completion) = self.in_flight.pop_front().expect("it was the first");
         completion
     }
 }

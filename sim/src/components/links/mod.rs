@@ -47,7 +47,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::case::{CORNERS, Case};
 use self::case::{Neighbor, Transfer};
-use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, TOPIC, manager, pass_on_panics};
+use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, TOPIC, manager, propagate_panics};
 use super::Outcome;
 use super::wire::{Wire, run_paused};
 use crate::kit::runtime::panics::caught;
@@ -87,17 +87,18 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let seed = Seed::new(seed);
     let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(300);
     let measured = caught(|| run_paused(seed, async { timeout(limit, run(case, seed)).await }));
-    let (holds, result) = match measured {
-        Ok(Ok(measured)) => {
-            (measured.used >= case.used_min() && measured.sent <= SENT_PERCENT_MAX, measured.to_string())
-        }
+    let (is_ok, result) = match measured {
+        Ok(Ok(measured)) => (
+            measured.used >= case.used_percent_min() && measured.sent <= SENT_PERCENT_MAX,
+            measured.to_string(),
+        ),
         Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
         Err(panic) => (false, panic),
     };
     if narrates {
         println!("{case}: {result}");
     }
-    let violation = if holds { None } else { Some(format!("{case}: {result}")) };
+    let violation = if is_ok { None } else { Some(format!("{case}: {result}")) };
     Outcome { violation, ..Outcome::default() }
 }
 
@@ -130,16 +131,17 @@ async fn run(case: Case, seed: Seed) -> Measured {
     let mut missing = case.payload();
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        let heard = timeout(case.start_limit(), cluster.has_heard_leaders(FAR_NODE, case.partitions)).await;
-        missing -= heard.expect("each leader sends records soon after the restart") * case.record_bytes;
+        let received =
+            timeout(case.start_limit(), cluster.wait_for_all_leaders(FAR_NODE, case.partitions)).await;
+        missing -= received.expect("each leader sends records soon after the restart") * case.record_bytes;
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let transfer = async {
         match case.transfer {
             Transfer::Produce => produce(partitions, case).await,
             Transfer::Consume => consume(partitions, case).await,
             Transfer::CatchUp => {
-                cluster.has_records(FAR_NODE, case.records() * u64::from(case.partitions)).await
+                cluster.wait_for_records(FAR_NODE, case.records() * u64::from(case.partitions)).await
             }
         }
     };
@@ -148,16 +150,16 @@ async fn run(case: Case, seed: Seed) -> Measured {
         biased;
         () = transfer => {}
         () = keep_writing(&client, &mut slowest_write) => {}
-        () = pass_on_panics(&mut neighbors) => {}
+        () = propagate_panics(&mut neighbors) => {}
     }
-    let took = began.elapsed();
+    let elapsed = started_at.elapsed();
     let sent = cluster.wire.sent(to_far) - before;
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         stall_commits(&mut cluster).await;
     }
-    let used = saturating_u64(case.time_of(missing).as_micros() * 100 / took.as_micros());
+    let used = saturating_u64(case.time_of(missing).as_micros() * 100 / elapsed.as_micros());
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
 }
 
@@ -202,10 +204,10 @@ async fn stall_commits(cluster: &mut Cluster) {
 
 async fn keep_writing(client: &Client, slowest: &mut Duration) {
     loop {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let written = timeout(WRITE_TIMEOUT, client.put("key", "value")).await;
         assert!(matches!(written, Ok(Ok(_))), "a write beside the records has failed: {written:?}");
-        *slowest = began.elapsed().max(*slowest);
+        *slowest = started_at.elapsed().max(*slowest);
         sleep(Duration::from_millis(500)).await;
     }
 }

@@ -37,23 +37,23 @@ struct Quiet {
 
 impl Quiet {
     /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
-    fn sent_beside(&self) -> u64 {
+    fn sent_by_other_node(&self) -> u64 {
         self.wire.sent_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
     }
 
     /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
     /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
-    async fn promptly(&self, what: &str, bytes: u64, call: impl Future<Output = ()>) {
-        let began = Instant::now();
-        let before = self.sent_beside();
+    async fn assert_prompt(&self, action: &str, bytes: u64, call: impl Future<Output = ()>) {
+        let started_at = Instant::now();
+        let before = self.sent_by_other_node();
         call.await;
-        let took = began.elapsed();
-        let beside = self.sent_beside() - before;
-        let on_link = self.case.time_of((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + beside);
+        let elapsed = started_at.elapsed();
+        let other_bytes = self.sent_by_other_node() - before;
+        let on_link = self.case.time_of((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + other_bytes);
         let limit = Duration::from_millis(350) + self.case.round_trip * 3 + on_link;
         assert!(
-            took <= limit,
-            "a record of {bytes} bytes is {what} in {took:?}, not in {limit:?}, beside {beside} bytes of node 2"
+            elapsed <= limit,
+            "a record of {bytes} bytes is {action} in {elapsed:?}, not in {limit:?}, beside {other_bytes} bytes of node 2"
         );
     }
 
@@ -62,8 +62,8 @@ impl Quiet {
         let mut consumer = Consumer::new(partitions, NEIGHBOR_TOPIC, 0, StartAt::Offset(Offset::default()));
         loop {
             sleep(Duration::from_millis(300)).await;
-            self.promptly("written", 0, write(&producer, 0, 0)).await;
-            self.promptly("read", 0, read(&mut consumer)).await;
+            self.assert_prompt("written", 0, write(&producer, 0, 0)).await;
+            self.assert_prompt("read", 0, read(&mut consumer)).await;
         }
     }
 
@@ -71,25 +71,25 @@ impl Quiet {
     async fn pass_large_record(self, writer: Arc<PartitionManager>, reader: Arc<PartitionManager>) {
         let producer = Producer::new(writer, NEIGHBOR_TOPIC, ProducerSettings::default());
         let mut consumer = Consumer::new(reader, NEIGHBOR_TOPIC, 1, StartAt::Offset(Offset::default()));
-        timeout(self.first_round(), read(&mut consumer)).await.expect_err("the partition is empty");
+        timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
         for bytes in [100, BATCH_BYTES] {
             let passing = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
-            self.promptly("written and read", bytes, passing).await;
+            self.assert_prompt("written and read", bytes, passing).await;
         }
     }
 
     /// Deletes in a partition of the transfer, when its first batch has been read.
     async fn delete_in_backlog(self, partitions: Arc<PartitionManager>) {
-        sleep(self.first_round()).await;
+        sleep(self.first_round_time()).await;
         let mut consumer = Consumer::new(partitions, TOPIC, 0, StartAt::Earliest);
         let deletion =
             async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
-        self.promptly("deleted", 0, deletion).await;
+        self.assert_prompt("deleted", 0, deletion).await;
     }
 
     /// Returns a time in which each busy partition has had its first batch.
-    fn first_round(&self) -> Duration {
-        self.case.time_of(self.case.first_round() * 3 / 2) + self.case.round_trip * 10
+    fn first_round_time(&self) -> Duration {
+        self.case.time_of(self.case.first_round_bytes() * 3 / 2) + self.case.round_trip * 10
     }
 }
 

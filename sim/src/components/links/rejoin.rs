@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::case::Case;
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, manager, pass_on_panics};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, manager, propagate_panics};
 
 /// Interval between two records.
 const INTERVAL: Duration = Duration::from_millis(4);
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(4);
 const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// Checks this on an idle cluster. The records take up to a quarter of the link, and may be deleted as they are written.
-pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream) {
+pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
     let partitions = manager(cluster.near_client()).await;
     // On a fast link, the node has its records before the controller has unfenced it.
     while partitions.with_metadata(|metadata| Some(metadata.node(id(FAR_NODE))?.state))
@@ -31,8 +31,8 @@ pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream
         sleep(INTERVAL).await;
     }
     cluster.create(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
-    let value = Bytes::from(vec![7; to_usize(case.bytes_per_milli() >> (3 * random.below(3)))]);
-    let retention = random.chance(1, 2).then(|| Duration::from_millis(1 << random.below(11)));
+    let value = Bytes::from(vec![7; to_usize(case.bytes_per_milli() >> (3 * rng.below(3)))]);
+    let retention = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
     cluster.stop(FAR_NODE).await;
     wait_for_isr(&partitions, 1).await;
     let mut load = JoinSet::new();
@@ -44,7 +44,7 @@ pub(super) async fn check(cluster: &mut Cluster, case: Case, random: &mut Stream
         joined = timeout(case.start_limit() * 3, wait_for_isr(&partitions, 2)) => {
             assert!(joined.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {retention:?})");
         }
-        () = pass_on_panics(&mut load) => {}
+        () = propagate_panics(&mut load) => {}
     }
 }
 
@@ -80,7 +80,7 @@ async fn write_steadily(partitions: Arc<PartitionManager>, value: Bytes, retenti
         });
         tokio::select! {
             biased;
-            () = pass_on_panics(&mut calls) => {}
+            () = propagate_panics(&mut calls) => {}
             () = sleep(INTERVAL) => {}
         }
     }

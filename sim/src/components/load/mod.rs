@@ -15,7 +15,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Proposal;
 
-use self::world::{SYNC, World};
+use self::world::{SYNC_TIME, World};
 use super::driver::Driver as _;
 use super::{Counts, Outcome};
 use crate::kit::runtime::panics::caught;
@@ -25,7 +25,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A disturbance, with its rules.
 type Disturbance = fn(&mut World);
 
-const PLAYS: [(&str, Disturbance); 7] = [
+const SCENARIOS: [(&str, Disturbance); 7] = [
     ("callers in the process flooded the leader", flood),
     ("a follower came back during constant reads", constant_reads),
     ("a quiet cluster committed a command", quiet_commit),
@@ -38,15 +38,15 @@ const PLAYS: [(&str, Disturbance); 7] = [
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let (name, play) = PLAYS[to_usize(seed) % PLAYS.len()];
-    let mut random = Seed::new(seed).stream("load", 0);
-    let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
+    let (name, play) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
+    let mut rng = Seed::new(seed).stream("load", 0);
+    let limits = Limits { lease_reads: rng.chance(1, 2), retained_entries: 0, ..Limits::default() };
     if narrates {
         println!("{name}");
     }
     // An earlier run on this thread may have ended in the middle of a step.
     _ = rivven_cluster::effort::take();
-    let violation = caught(|| play(&mut World::start(random, limits))).err();
+    let violation = caught(|| play(&mut World::start(rng, limits))).err();
     Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
 }
 
@@ -61,35 +61,39 @@ fn get() -> Request {
 
 impl World {
     /// Returns whether a follower applies in time what the leader has applied so far.
-    fn catches_up(&mut self, follower: NodeId, leader: NodeId, within: Duration) -> bool {
+    fn catches_up(&mut self, follower: NodeId, leader: NodeId, timeout: Duration) -> bool {
         let written = self.processes.applied(leader);
-        self.reaches(within, |world| world.processes.applied(follower) >= written)
+        self.run_until(timeout, |world| world.processes.applied(follower) >= written)
     }
 
-    fn is_served(&mut self, at: NodeId, request: Request, within: Duration) -> bool {
+    fn is_served(&mut self, at: NodeId, request: Request, timeout: Duration) -> bool {
         let before = self.served;
-        self.ask(at, request);
-        self.reaches(within, |world| world.served > before)
+        self.send_request(at, request);
+        self.run_until(timeout, |world| world.served > before)
     }
 
     fn write(&mut self, at: NodeId, key: u64, bytes: usize) {
         assert!(self.is_served(at, put(key, bytes), SECOND), "a write at node {at} has failed");
     }
 
-    fn rest(&mut self, least_micros: u64, most_micros: u64) {
-        let time = Duration::from_micros(self.random.between(least_micros, most_micros));
-        self.pass(time);
+    fn idle(&mut self, micros_min: u64, micros_max: u64) {
+        let time = Duration::from_micros(self.rng.between(micros_min, micros_max));
+        self.run_for(time);
     }
 }
 
 fn flood(world: &mut World) {
     let [leader, ..] = world.roles();
-    let standing = world.processes.node(leader).standing();
-    for key in 0..world.random.between(5000, 30_000) {
-        world.ask(leader, if key % 2 == 0 { put(key, 50) } else { get() });
+    let soft_state = world.processes.node(leader).standing();
+    for key in 0..world.rng.between(5000, 30_000) {
+        world.send_request(leader, if key % 2 == 0 { put(key, 50) } else { get() });
     }
-    world.pass(SECOND * 2);
-    assert_eq!(world.processes.node(leader).standing(), standing, "its own callers have deposed the leader");
+    world.run_for(SECOND * 2);
+    assert_eq!(
+        world.processes.node(leader).standing(),
+        soft_state,
+        "its own callers have deposed the leader"
+    );
     assert!(world.served >= 4096, "only {} callers were served", world.served);
 }
 
@@ -106,16 +110,16 @@ fn constant_reads(world: &mut World) {
         if world.processes.now >= back_at {
             world.cut_off.clear();
         }
-        world.ask(leader, get());
-        world.rest(1, 200);
+        world.send_request(leader, get());
+        world.idle(1, 200);
     }
 }
 
 fn quiet_commit(world: &mut World) {
     let [leader, follower, _] = world.roles();
-    let two_round_trips = world.latency * 4 + SYNC;
+    let two_round_trips = world.latency * 4 + SYNC_TIME;
     for key in 0..10 {
-        world.rest(20_000, 100_000);
+        world.idle(20_000, 100_000);
         world.write(leader, key, 10);
         assert!(world.catches_up(follower, leader, two_round_trips), "a follower learns of a commit late");
         for _ in 0..2 {
@@ -138,25 +142,25 @@ fn busy_commits(world: &mut World) {
     // Twenty periodic ones for each follower, and one for the first commit.
     let heartbeats = world.heartbeats - before;
     assert!(heartbeats <= 2 * 22, "the leader sends {heartbeats} heartbeats in a second of writes");
-    let soon = world.latency * 4 + SYNC + Duration::from_millis(1);
-    assert!(world.catches_up(follower, leader, soon), "a follower learns of the last commit late");
+    let timeout = world.latency * 4 + SYNC_TIME + Duration::from_millis(1);
+    assert!(world.catches_up(follower, leader, timeout), "a follower learns of the last commit late");
 }
 
 fn pause(world: &mut World) {
     for _ in 0..10 {
-        world.rest(3_000_000, 4_000_000);
+        world.idle(3_000_000, 4_000_000);
         let [leader, followers @ ..] = world.roles();
-        let standing = world.processes.node(leader).standing();
-        let pause = Duration::from_millis(world.random.between(100, 900));
-        world.processes.get(leader).busy_until = world.processes.now + pause;
-        world.pass(pause + world.latency * 2);
+        let soft_state = world.processes.node(leader).standing();
+        let pause = Duration::from_millis(world.rng.between(100, 900));
+        world.processes.process_mut(leader).busy_until = world.processes.now + pause;
+        world.run_for(pause + world.latency * 2);
         let follows =
             |id: &NodeId| world.processes.node(*id).standing().is_some_and(|it| it.leader == Some(leader));
         if followers.iter().all(follows) {
-            world.pass(SECOND);
+            world.run_for(SECOND);
             assert_eq!(
                 world.processes.node(leader).standing(),
-                standing,
+                soft_state,
                 "a pause of {pause:?} has deposed a leader that had its followers"
             );
         }
@@ -167,16 +171,16 @@ fn pause(world: &mut World) {
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.roles();
     world.cut_off.insert(follower);
-    for key in 0..world.random.between(16, 30) {
+    for key in 0..world.rng.between(16, 30) {
         world.write(leader, key, 512 * 1024);
     }
-    world.pass(SECOND * 2);
-    world.ask(leader, Request::snapshot());
-    world.pass(SECOND);
+    world.run_for(SECOND * 2);
+    world.send_request(leader, Request::snapshot());
+    world.run_for(SECOND);
     world.cut_off.clear();
-    let part = world.random.between(2 << 20, 6 << 20);
+    let part = world.rng.between(2 << 20, 6 << 20);
     assert!(
-        world.reaches(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received() >= part),
+        world.run_until(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received() >= part),
         "no snapshot is sent"
     );
     roles
@@ -198,7 +202,7 @@ fn restart_in_transfer(world: &mut World) {
 fn lost_sender(world: &mut World) {
     let [leader, follower, other] = begin_transfer(world);
     world.cut_off.insert(leader);
-    world.pass(SECOND * 8);
+    world.run_for(SECOND * 8);
     assert_eq!(
         world.processes.applied(follower),
         world.processes.applied(other),

@@ -22,12 +22,12 @@ use crate::components::driver::{Driver, Processes, Work, config, recipient, thre
 const INPUT_COST: Duration = Duration::from_micros(1);
 const STEP_MAX: Duration = Duration::from_millis(20);
 /// Time that a task of the store takes, and a job such as encoding the largest state.
-pub(super) const SYNC: Duration = Duration::from_micros(300);
-const JOB: Duration = Duration::from_millis(15);
+pub(super) const SYNC_TIME: Duration = Duration::from_micros(300);
+const JOB_TIME: Duration = Duration::from_millis(15);
 
 pub(super) struct World {
     pub(super) processes: Processes<NodeId, KeyValue>,
-    pub(super) random: Stream,
+    pub(super) rng: Stream,
     pub(super) cut_off: BTreeSet<NodeId>,
     /// Longest time that a message takes. It takes at least half as long.
     pub(super) latency: Duration,
@@ -42,11 +42,11 @@ pub(super) struct World {
 
 impl World {
     /// Forms a cluster, and lets it come to rest.
-    pub(super) fn start(mut random: Stream, limits: Limits) -> World {
+    pub(super) fn start(mut rng: Stream, limits: Limits) -> World {
         let mut world = World {
             processes: Processes::new(),
-            latency: Duration::from_micros(random.between(100, 2000)),
-            random,
+            latency: Duration::from_micros(rng.between(100, 2000)),
+            rng,
             cut_off: BTreeSet::new(),
             served: 0,
             heartbeats: 0,
@@ -57,13 +57,13 @@ impl World {
         for id in three_nodes() {
             world.restart(id);
         }
-        world.pass(Duration::from_secs(8));
+        world.run_for(Duration::from_secs(8));
         world
     }
 
     pub(super) fn restart(&mut self, id: NodeId) {
         let durable = self.disks.entry(id).or_default().recover().expect("memory does not fail");
-        let seed = Seed::new(self.random.draw());
+        let seed = Seed::new(self.rng.draw());
         let now = self.processes.now;
         let machine = NodeMachine::start(config(id, self.limits), seed, durable, KeyValue::default(), now);
         self.processes.start(id, machine.expect("a sound disk"));
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Lets a caller in the process of a node send a request.
-    pub(super) fn ask(&mut self, at: NodeId, request: Request) {
+    pub(super) fn send_request(&mut self, at: NodeId, request: Request) {
         let input = self.processes.request(at, Caller::Operator, request);
         self.processes.schedule(at, Duration::ZERO, Work::Input(input));
     }
@@ -91,7 +91,7 @@ impl World {
             return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
         }
         let now = self.processes.now;
-        let delay = self.latency * saturating_u32(self.random.between(50, 100)) / 100;
+        let delay = self.latency * saturating_u32(self.rng.between(50, 100)) / 100;
         let arrival = self.links.entry((from, to)).or_insert(now);
         *arrival = (now + delay).max(*arrival);
         self.processes.schedule(
@@ -111,10 +111,10 @@ impl Driver for World {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn carry_out(&mut self, id: NodeId, output: NodeOutput) {
+    fn handle_output(&mut self, id: NodeId, output: NodeOutput) {
         match output {
-            NodeOutput::Store(task) => self.processes.schedule(id, SYNC, Work::Task(task)),
-            NodeOutput::Job(job) => self.processes.schedule(id, JOB, Work::Job(job)),
+            NodeOutput::Store(task) => self.processes.schedule(id, SYNC_TIME, Work::Task(task)),
+            NodeOutput::Job(job) => self.processes.schedule(id, JOB_TIME, Work::Job(job)),
             NodeOutput::Send { to, message } => {
                 self.send(id, recipient(&to).expect("a member"), message.into())
             }
@@ -130,8 +130,8 @@ impl Driver for World {
     }
 
     fn end_turn(&mut self, id: NodeId, inputs: u32) {
-        let took = INPUT_COST * (inputs + 1) + effort::UNIT * saturating_u32(effort::take());
-        assert!(took <= STEP_MAX, "one step of node {id} takes {took:?}");
-        self.processes.get(id).busy_until = self.processes.now + took;
+        let elapsed = INPUT_COST * (inputs + 1) + effort::UNIT * saturating_u32(effort::take());
+        assert!(elapsed <= STEP_MAX, "one step of node {id} takes {elapsed:?}");
+        self.processes.process_mut(id).busy_until = self.processes.now + elapsed;
     }
 }

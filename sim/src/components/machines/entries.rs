@@ -13,11 +13,11 @@ pub(super) const ACCESS: u8 = 10;
 pub(super) const BEGIN_LINEAGE: u8 = 12;
 pub(super) const END_SESSIONS: u8 = 13;
 const CONTROL: u8 = 6;
-const STAMP: u8 = 7;
+const CALLER_INFO: u8 = 7;
 
 /// The caller of an entry, as the leader saw it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub(super) struct Stamp {
+pub(super) struct CallerInfo {
     pub(super) caller: Principal,
     pub(super) is_restricted: bool,
 }
@@ -26,7 +26,7 @@ pub(super) fn control(time: ClusterTime, kind: u8, content: &impl Serialize) -> 
     codec::encode(&(CONTROL, time, kind, content)).into()
 }
 
-pub(super) fn stamped(stamp: Option<Stamp>, entry: Bytes) -> Bytes {
-    let Some(stamp) = stamp else { return entry };
-    [&codec::encode(&(STAMP, stamp)), &entry[..]].concat().into()
+pub(super) fn with_caller_info(caller_info: Option<CallerInfo>, entry: Bytes) -> Bytes {
+    let Some(caller_info) = caller_info else { return entry };
+    [&codec::encode(&(CALLER_INFO, caller_info)), &entry[..]].concat().into()
 }

@@ -24,7 +24,7 @@ const NAMES: [&str; 8] =
 /// Number of `Query::Held` in the wire format. Only the library can construct that variant.
 const HELD: u8 = 4;
 /// Below this feature level, a scan in a transaction may fail to undo an entry that ended a session, as in earlier releases.
-const EXACT_SCANS: u16 = 6;
+const EXACT_SCANS_LEVEL: u16 = 6;
 
 #[derive(Default)]
 pub(super) struct Keys {
@@ -32,14 +32,14 @@ pub(super) struct Keys {
     values: Vec<Bytes>,
     model: Model,
     /// Index at which a session last ended.
-    last_end: LogIndex,
+    last_session_end: LogIndex,
 }
 
 impl Keys {
-    pub(super) fn new(draws: &mut Stream) -> Keys {
+    pub(super) fn new(rng: &mut Stream) -> Keys {
         let mut names = Vec::from(NAMES.map(Bytes::from));
         let mut values = Vec::from(["", "1", "2"].map(Bytes::from));
-        match draws.below(64) {
+        match rng.below(64) {
             0 => names.push(vec![b'A'; kv::SCANNED_BYTES_MAX].into()),
             1 => values.push(vec![0; 4_200_000].into()),
             2..=5 => values.push(vec![0; 600_000].into()),
@@ -48,42 +48,42 @@ impl Keys {
         Keys { names, values, ..Keys::default() }
     }
 
-    pub(super) fn draw_command(&self, draws: &mut Stream) -> Bytes {
-        let key = pick(draws, &self.names).clone();
-        let value = pick(draws, &self.values).clone();
-        let mut transaction = match draws.below(40) {
+    pub(super) fn random_command(&self, rng: &mut Stream) -> Bytes {
+        let key = pick(rng, &self.names).clone();
+        let value = pick(rng, &self.values).clone();
+        let mut transaction = match rng.below(40) {
             0..=7 => return Command::Put { key, value }.encode(),
-            8..=15 => Transaction::new().when(key, Test::Value(value)).otherwise(self.draw_operation(draws)),
+            8..=15 => Transaction::new().when(key, Test::Value(value)).otherwise(self.random_operation(rng)),
             16 => Transaction {
                 then: vec![Operation::delete("z"); kv::OPERATIONS_MAX - 1],
                 ..Transaction::new()
             },
             _ => Transaction::new(),
         };
-        for _ in 0..draws.below(4) {
-            transaction = transaction.then(self.draw_operation(draws));
+        for _ in 0..rng.below(4) {
+            transaction = transaction.then(self.random_operation(rng));
         }
         transaction.encode()
     }
 
-    fn draw_operation(&self, draws: &mut Stream) -> Operation {
-        let key = pick(draws, &self.names).clone();
-        let value = pick(draws, &self.values).clone();
-        match draws.below(8) {
-            0 => Operation::Delete(draw_range(draws)),
-            1 => Operation::Scan(self.draw_scan(draws)),
+    fn random_operation(&self, rng: &mut Stream) -> Operation {
+        let key = pick(rng, &self.names).clone();
+        let value = pick(rng, &self.values).clone();
+        match rng.below(8) {
+            0 => Operation::Delete(random_range(rng)),
+            1 => Operation::Scan(self.random_scan(rng)),
             2 | 3 => Operation::put(key, value),
             _ => Operation::hold(key, value),
         }
     }
 
-    fn draw_scan(&self, draws: &mut Stream) -> Scan {
-        Scan { range: draw_range(draws), limit: below(draws, 6), at: self.draw_index(draws) }
+    fn random_scan(&self, rng: &mut Stream) -> Scan {
+        Scan { range: random_range(rng), limit: below(rng, 6), at: self.random_index(rng) }
     }
 
     /// Draws the index of a recent write since the history began.
-    fn draw_index(&self, draws: &mut Stream) -> Option<LogIndex> {
-        let recent = self.model.changes.iter().nth_back(below(draws, 10))?;
+    fn random_index(&self, rng: &mut Stream) -> Option<LogIndex> {
+        let recent = self.model.changes.iter().nth_back(below(rng, 10))?;
         let first = self.model.first?;
         Some(recent.at.max(first.at))
     }
@@ -114,7 +114,7 @@ impl Keys {
                 && let Some(at) = &scan.at
                 && let Outcome::Scanned(page) = found
             {
-                if context.feature_level >= EXACT_SCANS || *at >= self.last_end {
+                if context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end {
                     self.check_page(scan, page);
                 }
                 *expected = found.clone();
@@ -124,12 +124,12 @@ impl Keys {
     }
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
-        self.last_end = at;
+        self.last_session_end = at;
         self.model.session_ended(at, session);
     }
 
-    pub(super) fn check_query(&self, draws: &mut Stream, machine: &dyn StateMachine, marks: &mut Counts) {
-        let scan = self.draw_scan(draws);
+    pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut Counts) {
+        let scan = self.random_scan(rng);
         if let Some(after) = scan.at {
             self.check_watch(&scan.range, after, machine, marks);
         }
@@ -228,12 +228,12 @@ pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
     assert!(!grows || machine.grows(command), "a transaction grows the state unnoticed");
 }
 
-pub(super) fn draw_range(draws: &mut Stream) -> Range {
-    let start = *pick(draws, &NAMES);
-    match draws.below(4) {
+pub(super) fn random_range(rng: &mut Stream) -> Range {
+    let start = *pick(rng, &NAMES);
+    match rng.below(4) {
         0 => Range::key(start),
         1 => Range::prefix(start),
-        2 => Range::between(start, *pick(draws, &NAMES)),
+        2 => Range::between(start, *pick(rng, &NAMES)),
         _ => Range::all(),
     }
 }

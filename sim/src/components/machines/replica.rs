@@ -45,11 +45,11 @@ impl Replica {
     }
 
     /// Installs a snapshot in one of the two ways that a node has.
-    pub(super) fn restore(&mut self, draws: &mut Stream, snapshot: &[u8]) {
+    pub(super) fn restore(&mut self, rng: &mut Stream, snapshot: &[u8]) {
         let (state, bytes) = ClusterState::restore(snapshot).expect("the snapshot is intact");
         self.state = state;
         let version = self.version();
-        if draws.chance(1, 2) {
+        if rng.chance(1, 2) {
             self.machine.restore_as(version, bytes).expect("the snapshot is intact");
         } else {
             let decoder = self.machine.decoder().expect("a typed state machine has a decoder");

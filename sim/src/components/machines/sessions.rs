@@ -8,13 +8,13 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Applied, ClusterTime, Ticket};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::entries::Stamp;
+use super::entries::CallerInfo;
 use super::marks::Mark;
 use crate::components::Counts;
 
 #[derive(Default)]
 pub(super) struct Session {
-    pub(super) owner: Option<Stamp>,
+    pub(super) owner: Option<CallerInfo>,
     pub(super) lifetime: Duration,
     pub(super) expires: ClusterTime,
     /// The lowest number above all that were used.
@@ -32,53 +32,59 @@ pub(super) struct Session {
 
 /// One use of a session.
 #[derive(Debug)]
-pub(super) struct Use {
+pub(super) struct SessionUse {
     pub(super) ticket: Ticket,
-    pub(super) stamp: Option<Stamp>,
+    pub(super) caller_info: Option<CallerInfo>,
     pub(super) has_command: bool,
 }
 
 impl Session {
-    pub(super) fn check(&mut self, now: ClusterTime, used: &Use, applied: &Applied, marks: &mut Counts) {
-        let number = used.ticket.number;
-        self.oldest = self.oldest.max(used.ticket.oldest);
+    pub(super) fn check(
+        &mut self,
+        now: ClusterTime,
+        request: &SessionUse,
+        applied: &Applied,
+        marks: &mut Counts,
+    ) {
+        let number = request.ticket.number;
+        self.oldest = self.oldest.max(request.ticket.oldest);
         let is_live = !self.is_ended && now < self.expires;
         let Applied::Answered { answer, is_new, .. } = applied else {
             // A session retains at least its last answer, until a client releases it.
             let lowest = self.oldest.max(self.next.saturating_sub(1));
-            let is_valid = is_live && used.stamp == self.owner && number >= lowest;
-            assert!(!is_valid || self.may_be_evicted, "{used:?} was refused");
+            let is_valid = is_live && request.caller_info == self.owner && number >= lowest;
+            assert!(!is_valid || self.may_be_evicted, "{request:?} was refused");
             // A retry whose answer is forgotten still renews the session.
-            if is_live && used.stamp == self.owner {
+            if is_live && request.caller_info == self.owner {
                 self.expires = now.after(self.lifetime);
             }
             return;
         };
-        assert!(is_live, "{used:?} was served after the end of the session");
+        assert!(is_live, "{request:?} was served after the end of the session");
         self.expires = now.after(self.lifetime);
         if let Some(owner) = self.owner
-            && let Some(stamp) = used.stamp
+            && let Some(caller_info) = request.caller_info
         {
-            let are_unnamed = owner.caller.name().is_none() && stamp.caller.name().is_none();
-            let is_shared = !stamp.is_restricted && are_unnamed;
+            let are_unnamed = owner.caller.name().is_none() && caller_info.caller.name().is_none();
+            let is_shared = !caller_info.is_restricted && are_unnamed;
             assert!(
-                owner.caller == stamp.caller || is_shared,
-                "{used:?} was served in the session of {owner:?}"
+                owner.caller == caller_info.caller || is_shared,
+                "{request:?} was served in the session of {owner:?}"
             );
         }
-        if !used.has_command {
+        if !request.has_command {
             return;
         }
-        if let Some(Stamp { caller, is_restricted: true }) = used.stamp {
+        if let Some(CallerInfo { caller, is_restricted: true }) = request.caller_info {
             assert_eq!(*self.claimant.get_or_insert(caller), caller, "restricted clients share a session");
         }
         self.next = self.next.max(number + 1);
         if *is_new {
             let previous = self.answers.insert(number, answer.clone());
-            assert!(previous.is_none(), "{used:?} was applied twice");
+            assert!(previous.is_none(), "{request:?} was applied twice");
             return;
         }
-        assert!(self.answers.get(&number) == Some(answer), "{used:?} got another answer than before");
+        assert!(self.answers.get(&number) == Some(answer), "{request:?} got another answer than before");
         let retained: Vec<usize> = self.answers.range(number..).map(|(_, answer)| answer.len()).collect();
         assert!(retained.len() <= Knob::SessionAnswers.or(ANSWERS_MAX), "too many answers are retained");
         assert!(

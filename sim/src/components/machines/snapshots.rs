@@ -70,15 +70,15 @@ impl Replicated for Sample {
     }
 }
 
-pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
+pub(super) fn check(rng: &mut Stream, marks: &mut Counts) {
     let sample = Sample {
         flaw: *pick(
-            draws,
+            rng,
             &[Flaw::None, Flaw::Reorders, Flaw::SwapsFields, Flaw::DropsItems, Flaw::Unreadable],
         ),
-        set: (0..draws.below(5)).map(|_| draws.below(1000)).collect(),
-        span: draws.below(3)..draws.below(3),
-        nested: *pick(draws, &[None, None, Some(Some(1)), Some(None)]),
+        set: (0..rng.below(5)).map(|_| rng.below(1000)).collect(),
+        span: rng.below(3)..rng.below(3),
+        nested: *pick(rng, &[None, None, Some(Some(1)), Some(None)]),
     };
     let is_lossless = match sample.flaw {
         Flaw::None | Flaw::Reorders => true,
@@ -96,7 +96,7 @@ pub(super) fn check(draws: &mut Stream, marks: &mut Counts) {
         let is_verified = verifier.decode(version, &snapshot).is_ok();
         assert_eq!(is_verified, is_lossless, "verifying {sample:?} in version {version}");
         marks.add(Mark::FlawFound, u64::from(!is_verified));
-        snapshot.resize(if draws.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 }, 0);
+        snapshot.resize(if rng.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 }, 0);
         assert!(machine.restore_as(version, &snapshot).is_err(), "a snapshot of a wrong length was restored");
         assert_eq!(*machine.state(), sample, "a refused snapshot changed the state");
     }

@@ -19,7 +19,7 @@ pub(super) const VERSION_MAX: u16 = 3;
 const TYPED: u8 = 0xfd;
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
-const DEPTH_LIMITED: u16 = 5;
+const DEPTH_LIMITED_LEVEL: u16 = 5;
 const WATCH: u8 = 1;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -124,12 +124,12 @@ enum CommandResult {
     Malformed,
 }
 
-pub(super) fn draw_command(draws: &mut Stream) -> Bytes {
-    let mut bytes = vec![TYPED, *pick(draws, &[1, 1, 2, 3])];
-    bytes.extend(vec![1; *pick(draws, &[1, 2, 3, DEPTH_MAX + 1])]);
+pub(super) fn random_command(rng: &mut Stream) -> Bytes {
+    let mut bytes = vec![TYPED, *pick(rng, &[1, 1, 2, 3])];
+    bytes.extend(vec![1; *pick(rng, &[1, 2, 3, DEPTH_MAX + 1])]);
     bytes.push(0);
-    match draws.below(8) {
-        0 => bytes.truncate(1 + below(draws, bytes.len())),
+    match rng.below(8) {
+        0 => bytes.truncate(1 + below(rng, bytes.len())),
         1 => bytes.push(0),
         _ => {}
     }
@@ -138,7 +138,7 @@ pub(super) fn draw_command(draws: &mut Stream) -> Bytes {
 
 impl Total {
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED;
+        let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED_LEVEL;
         if !is_too_deep {
             let served = Total::serve_command(context, command, |number| Ok(self.0 + number.value()));
             assert_eq!(served.ok().as_deref(), Some(answer), "a database answers {command:?} differently");
@@ -154,9 +154,9 @@ impl Total {
         assert_eq!(codec::decode(answer), Ok(expected), "wrong answer to {command:?}");
     }
 
-    pub(super) fn check_query(&self, draws: &mut Stream, machine: &dyn StateMachine) {
-        let mut query = codec::encode(&(self.0 + draws.below(2), draws.below(3)));
-        query.truncate(query.len() - below(draws, 2));
+    pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine) {
+        let mut query = codec::encode(&(self.0 + rng.below(2), rng.below(3)));
+        query.truncate(query.len() - below(rng, 2));
         let served = Total::serve_query(&query, |_| Ok(self.0));
         assert_eq!(served.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
     }

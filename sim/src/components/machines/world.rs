@@ -20,11 +20,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::{StateMachine as _, Typed};
 
-use super::entries::{self, Stamp, control, stamped};
+use super::entries::{self, CallerInfo, control, with_caller_info};
 use super::keys::{self, Keys};
 use super::marks::Mark;
 use super::replica::{Call, Replica};
-use super::sessions::{Session, Use};
+use super::sessions::{Session, SessionUse};
 use super::tokens;
 use super::typed::{self, Counter, Total};
 use crate::cluster::checkers::model::tokens::{DAY, Enrollment};
@@ -47,7 +47,7 @@ const KNOBS: [Knob; 8] = [
 ];
 
 pub(super) struct World {
-    draws: Stream,
+    rng: Stream,
     narrates: bool,
     pub(super) marks: Counts,
     index: LogIndex,
@@ -66,16 +66,16 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(mut draws: Stream, narrates: bool) -> World {
-        let (map_since, machine_since) = *pick(&mut draws, &[(1, 1), (1, 2), (2, 1)]);
-        let counter = Counter { reports_keys: draws.chance(1, 2), ..Counter::default() };
+    pub(super) fn new(mut rng: Stream, narrates: bool) -> World {
+        let (map_since, machine_since) = *pick(&mut rng, &[(1, 1), (1, 2), (2, 1)]);
+        let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
         let machine = WithMap::new(Typed::new(counter)).map_since(map_since).machine_since(machine_since);
         let empty = Replica { state: ClusterState::default(), machine };
         World {
-            keys: Keys::new(&mut draws),
+            keys: Keys::new(&mut rng),
             // The log of a restored cluster begins far ahead.
-            index: LogIndex::new(*pick(&mut draws, &[1, 1 << 41])),
-            draws,
+            index: LogIndex::new(*pick(&mut rng, &[1, 1 << 41])),
+            rng,
             narrates,
             marks: Counts::default(),
             time: ClusterTime::default(),
@@ -91,22 +91,22 @@ impl World {
     }
 
     pub(super) fn run(&mut self) {
-        let lower = |knob| {
+        let lowered_knob = |knob| {
             // The groups are joined until half of their limit remains, which must not be 0.
             let lowest = if knob == Knob::ChangeGroups { 2 } else { 1 };
-            Some((knob, NonZeroU16::new(*pick(&mut self.draws, &[0, 0, lowest, 2, 4]))?))
+            Some((knob, NonZeroU16::new(*pick(&mut self.rng, &[0, 0, lowest, 2, 4]))?))
         };
-        let _scope = KNOBS.into_iter().filter_map(lower).collect::<Knobs>().enter();
+        let _scope = KNOBS.into_iter().filter_map(lowered_knob).collect::<Knobs>().enter();
         let address = "host:1".parse().expect("an address");
         let new = Registration::new(node_id(1), Token::new(1), BootId::new(1), address);
-        self.order(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..new }));
-        for _ in 0..self.draws.below(FEATURE_LEVEL.into()) {
+        self.apply_metadata(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..new }));
+        for _ in 0..self.rng.below(FEATURE_LEVEL.into()) {
             self.raise_level();
         }
         for _ in 0..STEPS {
             self.step();
         }
-        if self.draws.chance(1, 32) {
+        if self.rng.chance(1, 32) {
             for _ in 0..FLOOD {
                 self.enroll(true);
             }
@@ -117,15 +117,15 @@ impl World {
     fn step(&mut self) {
         let time = self.time;
         let level = self.steady.level();
-        match self.draws.below(100) {
+        match self.rng.below(100) {
             0 => self.raise_level(),
             1 | 2 => {
                 let rules = RulesInForce::new(typed::NAME, typed::VERSION_MAX.min(self.steady.version() + 1));
                 self.apply(&control(time, entries::IN_FORCE, &rules));
             }
             3 => self.time = time.after(DAY / 3),
-            4..=8 => self.time = time.after(Duration::from_millis(500 * self.draws.below(4))),
-            9 => self.index = LogIndex::new(self.index.value() + self.draws.below(1 << 22)),
+            4..=8 => self.time = time.after(Duration::from_millis(500 * self.rng.below(4))),
+            9 => self.index = LogIndex::new(self.index.value() + self.rng.below(1 << 22)),
             10..=12 => self.restore(),
             13 | 14 => drop(self.apply(&control(time, entries::TIMER, &()))),
             15 if level >= ACCESS_CHANGES => drop(self.apply(&control(time, entries::BEGIN_LINEAGE, &7_u64))),
@@ -134,7 +134,7 @@ impl World {
             19..=33 => self.enroll(false),
             34..=40 => self.open(),
             41..=48 => {
-                let command = self.draw_command();
+                let command = self.random_command();
                 self.apply(&Proposal::Command(command).seal(time));
             }
             49..=64 => self.query(),
@@ -144,11 +144,11 @@ impl World {
 
     fn raise_level(&mut self) {
         let from = self.steady.level();
-        self.order(Command::SetFeatureLevel { from, to: from + 1 });
+        self.apply_metadata(Command::SetFeatureLevel { from, to: from + 1 });
         assert_eq!(self.steady.level(), FEATURE_LEVEL.min(from + 1), "wrong feature level");
     }
 
-    fn order(&mut self, command: Command) {
+    fn apply_metadata(&mut self, command: Command) {
         self.apply(&Proposal::Metadata(Box::new(command)).seal(self.time));
     }
 
@@ -157,16 +157,16 @@ impl World {
         let snapshot = self.restored.snapshot();
         assert!(snapshot == self.steady.snapshot(), "the snapshots of the replicas differ");
         self.restored = self.empty.clone();
-        self.restored.restore(&mut self.draws, &snapshot);
+        self.restored.restore(&mut self.rng, &snapshot);
         assert!(self.restored.state == self.steady.state, "a snapshot changed the cluster state");
         assert!(self.restored.machine.map() == self.steady.machine.map(), "a snapshot changed the keys");
         self.marks.add(Mark::Restored, 1);
     }
 
     fn change_policy(&mut self) {
-        let Some(Stamp { caller, .. }) = self.draw_stamp() else { return };
+        let Some(CallerInfo { caller, .. }) = self.random_caller_info() else { return };
         let grants = Grant::all(Access::Read, "a");
-        let change = match self.draws.below(3) {
+        let change = match self.rng.below(3) {
             0 => Change::Restrict(caller, grants),
             1 => Change::Grant(caller, grants),
             _ => Change::Revoke(Revocation::Name(caller)),
@@ -181,23 +181,24 @@ impl World {
     }
 
     fn enroll(&mut self, floods: bool) {
-        let change = tokens::draw(&self.enrollment, &mut self.draws, floods);
+        let change = tokens::random_change(&self.enrollment, &mut self.rng, floods);
         self.apply(&control(self.time, entries::ENROLL, &change));
         let last = self.enrollment.last;
-        let has_room = self.enrollment.apply(self.time.elapsed(), change);
-        self.marks.add(Mark::EnrollmentFull, u64::from(!has_room));
+        let has_capacity = self.enrollment.apply(self.time.elapsed(), change);
+        self.marks.add(Mark::EnrollmentFull, u64::from(!has_capacity));
         self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > last));
     }
 
     fn open(&mut self) {
-        let owner = self.draw_stamp();
-        let lifetime = Duration::from_secs(*pick(&mut self.draws, &[1, 2, 60]));
+        let owner = self.random_caller_info();
+        let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
         let is_full = self.steady.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
         let evicts = is_full && self.steady.level() < SESSIONS_END;
         for session in self.sessions.values_mut() {
             session.may_be_evicted |= evicts;
         }
-        let Applied::Opened(id) = self.apply(&stamped(owner, Proposal::Open { lifetime }.seal(self.time)))
+        let Applied::Opened(id) =
+            self.apply(&with_caller_info(owner, Proposal::Open { lifetime }.seal(self.time)))
         else {
             assert!(
                 (is_full && !evicts) || owner.is_some_and(|it| it.is_restricted),
@@ -212,8 +213,8 @@ impl World {
     }
 
     fn terminate(&mut self) {
-        let Some(id) = self.draw_session() else { return };
-        let release = *pick(&mut self.draws, &[Release::AtExpiry, Release::UnsafeImmediate]);
+        let Some(id) = self.random_session() else { return };
+        let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
         self.session(id).is_ended = true;
         if release == Release::UnsafeImmediate {
             self.session(id).expires = self.time;
@@ -222,39 +223,41 @@ impl World {
     }
 
     fn use_session(&mut self) {
-        let Some(id) = self.draw_session() else { return self.open() };
+        let Some(id) = self.random_session() else { return self.open() };
         let Session { owner, next, .. } = self.sessions[&id];
         let other_callers_in_four = if owner.is_none() { 3 } else { 1 };
-        let stamp = if self.draws.chance(other_callers_in_four, 4) { self.draw_stamp() } else { owner };
-        let has_command = self.steady.level() < LEASES || self.draws.chance(4, 5);
-        let number = match self.draws.below(4) {
+        let caller_info =
+            if self.rng.chance(other_callers_in_four, 4) { self.random_caller_info() } else { owner };
+        let has_command = self.steady.level() < LEASES || self.rng.chance(4, 5);
+        let number = match self.rng.below(4) {
             0 if !has_command => Ticket::END,
-            0 if stamp == owner => next.saturating_sub(self.draws.below(5)),
+            0 if caller_info == owner => next.saturating_sub(self.rng.below(5)),
             _ => next,
         };
-        let ticket = Ticket { session: id, number, oldest: if self.draws.chance(1, 10) { next } else { 0 } };
-        let command = if has_command { self.draw_command() } else { Bytes::new() };
-        let applied = self.apply(&stamped(stamp, Proposal::Once { ticket, command }.seal(self.time)));
+        let ticket = Ticket { session: id, number, oldest: if self.rng.chance(1, 10) { next } else { 0 } };
+        let command = if has_command { self.random_command() } else { Bytes::new() };
+        let applied =
+            self.apply(&with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.time)));
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
-        session.check(self.time, &Use { ticket, stamp, has_command }, &applied, &mut self.marks);
+        session.check(self.time, &SessionUse { ticket, caller_info, has_command }, &applied, &mut self.marks);
         session.is_ended |=
             number == Ticket::END && applied != Applied::Expired && self.steady.level() >= SESSIONS_END;
     }
 
     fn query(&mut self) {
-        let replica = if self.draws.chance(1, 2) { &self.steady } else { &self.restored };
+        let replica = if self.rng.chance(1, 2) { &self.steady } else { &self.restored };
         if replica.version() >= self.map_since {
-            self.keys.check_query(&mut self.draws, &replica.machine, &mut self.marks);
+            self.keys.check_query(&mut self.rng, &replica.machine, &mut self.marks);
         }
         if replica.version() >= self.machine_since {
-            self.total.check_query(&mut self.draws, &replica.machine);
+            self.total.check_query(&mut self.rng, &replica.machine);
         }
     }
 
     fn apply(&mut self, entry: &[u8]) -> Applied {
         let after = self.index;
-        let watch = if self.draws_map() {
-            Query::Watch { range: keys::draw_range(&mut self.draws), after }.encode()
+        let watch = if self.picks_key_value_store() {
+            Query::Watch { range: keys::random_range(&mut self.rng), after }.encode()
         } else {
             self.total.watch()
         };
@@ -303,10 +306,10 @@ impl World {
                     println!("  session {id} ends");
                 }
                 let ticket = rivven_cluster::session::command_in(entry).and_then(|(ticket, _)| ticket);
-                let is_asked = ticket.is_some_and(|it| it.session == id && it.number == Ticket::END);
+                let is_requested = ticket.is_some_and(|it| it.session == id && it.number == Ticket::END);
                 let session = &self.sessions[&id];
                 assert!(
-                    is_asked || session.may_be_evicted || session.expires <= self.time,
+                    is_requested || session.may_be_evicted || session.expires <= self.time,
                     "session {id} ends early"
                 );
                 self.keys.end_session(self.index, id);
@@ -318,32 +321,34 @@ impl World {
         self.sessions.get_mut(&id).expect("the session was drawn")
     }
 
-    fn draw_session(&mut self) -> Option<LogIndex> {
-        let needs_live = self.draws.chance(7, 8);
+    fn random_session(&mut self) -> Option<LogIndex> {
+        let needs_live = self.rng.chance(7, 8);
         let sessions =
             self.sessions.iter().filter(|(_, it)| !needs_live || (!it.is_ended && self.time < it.expires));
         let recent: Vec<LogIndex> = sessions.rev().take(3).map(|(id, _)| *id).collect();
-        if recent.is_empty() { None } else { Some(*pick(&mut self.draws, &recent)) }
+        if recent.is_empty() { None } else { Some(*pick(&mut self.rng, &recent)) }
     }
 
-    fn draw_stamp(&mut self) -> Option<Stamp> {
-        let name = *pick(&mut self.draws, &["a.client", "b.client", "c.operator", "client", "operator"]);
-        let stamp =
-            Stamp { caller: name.parse().expect("a principal"), is_restricted: name.ends_with(".client") };
-        if self.steady.level() >= ACCESS_CONTROL && self.draws.chance(2, 3) { Some(stamp) } else { None }
+    fn random_caller_info(&mut self) -> Option<CallerInfo> {
+        let name = *pick(&mut self.rng, &["a.client", "b.client", "c.operator", "client", "operator"]);
+        let caller_info = CallerInfo {
+            caller: name.parse().expect("a principal"),
+            is_restricted: name.ends_with(".client"),
+        };
+        if self.steady.level() >= ACCESS_CONTROL && self.rng.chance(2, 3) { Some(caller_info) } else { None }
     }
 
-    fn draw_command(&mut self) -> Bytes {
-        if self.draws_map() {
-            self.keys.draw_command(&mut self.draws)
+    fn random_command(&mut self) -> Bytes {
+        if self.picks_key_value_store() {
+            self.keys.random_command(&mut self.rng)
         } else {
-            typed::draw_command(&mut self.draws)
+            typed::random_command(&mut self.rng)
         }
     }
 
     /// Draws whether a request is for the key-value store or for the typed state machine.
-    fn draws_map(&mut self) -> bool {
+    fn picks_key_value_store(&mut self) -> bool {
         let version = self.steady.version();
-        version < self.machine_since || (version >= self.map_since && self.draws.chance(4, 5))
+        version < self.machine_since || (version >= self.map_since && self.rng.chance(4, 5))
     }
 }

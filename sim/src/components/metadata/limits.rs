@@ -10,14 +10,14 @@ use rivven_cluster::partition::planner::steps::Limits;
 use rivven_cluster::partition::planning::{self, AssignError};
 use rivven_cluster::rng::Stream;
 
-use super::commands::small;
+use super::commands::small_number;
 use super::log::Log;
 
-pub(super) fn check_settings(draws: &mut Stream) {
-    let limits = Limits { per_node: small(draws, 3), total: small(draws, 3) };
-    let beat_interval = random_duration(draws, 3);
-    let fence_delay = random_duration(draws, 6);
-    let silence_max = random_duration(draws, 9);
+pub(super) fn check_settings(rng: &mut Stream) {
+    let limits = Limits { per_node: small_number(rng, 3), total: small_number(rng, 3) };
+    let beat_interval = random_duration(rng, 3);
+    let fence_delay = random_duration(rng, 6);
+    let silence_max = random_duration(rng, 9);
     let settings = Settings { beat_interval, fence_delay, silence_max, limits, ..Settings::default() };
     let is_valid = [1, beat_interval.as_nanos() * 2, fence_delay.as_nanos(), silence_max.as_nanos()]
         .is_sorted()
@@ -26,16 +26,16 @@ pub(super) fn check_settings(draws: &mut Stream) {
 }
 
 /// Draws a number of seconds below `bound`, or rarely the longest duration.
-fn random_duration(draws: &mut Stream, bound: u64) -> Duration {
-    if draws.chance(1, 32) { Duration::MAX } else { Duration::from_secs(draws.below(bound)) }
+fn random_duration(rng: &mut Stream, bound: u64) -> Duration {
+    if rng.chance(1, 32) { Duration::MAX } else { Duration::from_secs(rng.below(bound)) }
 }
 
 /// Requests a number of partitions at or just above a limit. The assignments are empty, so no request succeeds.
-pub(super) fn check_sizes(draws: &mut Stream, log: &Log) {
+pub(super) fn check_sizes(rng: &mut Stream, log: &Log) {
     let Some((topic, record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
-    let limit = if draws.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
-    let total = limit + small::<usize>(draws, 2);
+    let limit = if rng.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
+    let total = limit + small_number::<usize>(rng, 2);
     let added = total - metadata.partitions();
     let from = u32::try_from(record.partitions.len()).expect("a few");
     let command = Command::AddPartitions { topic, from, assignments: vec![Vec::new(); added] };

@@ -42,14 +42,14 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 ///
 /// Panics if the metadata violates an invariant.
 pub fn play_tape(tape: &[u8]) -> usize {
-    let mut draws = Seed::new(0).stream("metadata", 0).behind(tape);
+    let mut rng = Seed::new(0).stream("metadata", 0).behind(tape);
     let mut log = Log::default();
     let mut accepted = 0;
     for _ in 0..COMMANDS_MAX {
-        if draws.tape_left() == 0 {
+        if rng.tape_left() == 0 {
             break;
         }
-        let (result, _) = log.apply(&commands::command(&mut draws, &log.metadata, log.index));
+        let (result, _) = log.apply(&commands::command(&mut rng, &log.metadata, log.index));
         accepted += usize::from(result.is_ok());
     }
     snapshot::check_round_trip(&log.metadata);

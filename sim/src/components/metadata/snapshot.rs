@@ -11,7 +11,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use super::commands::{any_node, any_nodes, small};
+use super::commands::{random_node, random_nodes, small_number};
 use super::validity::{is_replica_set, is_valid_spec};
 
 /// The encoding of [`Metadata`], without its checks.
@@ -30,33 +30,33 @@ pub(super) fn check_round_trip(metadata: &Metadata) {
 }
 
 /// Decodes a damaged snapshot of the metadata. Returns whether it was accepted.
-pub(super) fn check_damaged(draws: &mut Stream, metadata: &Metadata) -> bool {
+pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
     let mut snapshot: Snapshot = codec::decode_state(&codec::encode(metadata)).expect("the same encoding");
-    snapshot.damage(draws);
+    snapshot.damage(rng);
     let error = codec::decode_state::<Metadata>(&codec::encode(&snapshot)).err();
     assert_eq!(error.is_none(), snapshot.is_consistent(), "{error:?} for {:?}", snapshot.topics);
     error.is_none()
 }
 
 impl Snapshot {
-    fn damage(&mut self, draws: &mut Stream) {
+    fn damage(&mut self, rng: &mut Stream) {
         let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
-        let Some(record) = partitions.nth(small(draws, 4)) else {
-            self.names.insert(format!("topic{}", draws.below(4)), TopicId::new(0));
+        let Some(record) = partitions.nth(small_number(rng, 4)) else {
+            self.names.insert(format!("topic{}", rng.below(4)), TopicId::new(0));
             return;
         };
-        match draws.below(10) {
-            0 => drop(self.nodes.remove(&any_node(draws))),
-            1 => record.replicas = any_nodes(draws),
-            2 => record.in_sync = near(draws, &record.replicas),
-            3 => record.eligible = near(draws, &record.replicas),
-            4 => record.doubted = near(draws, &record.replicas),
-            5 => record.leader = any_nodes(draws).pop(),
-            6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + draws.below(2)),
+        match rng.below(10) {
+            0 => drop(self.nodes.remove(&random_node(rng))),
+            1 => record.replicas = random_nodes(rng),
+            2 => record.in_sync = random_subset(rng, &record.replicas),
+            3 => record.eligible = random_subset(rng, &record.replicas),
+            4 => record.doubted = random_subset(rng, &record.replicas),
+            5 => record.leader = random_nodes(rng).pop(),
+            6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + rng.below(2)),
             7 => drop(self.names.pop_first()),
             _ => {
-                let original = near(draws, &record.replicas);
-                let target = near(draws, &record.replicas);
+                let original = random_subset(rng, &record.replicas);
+                let target = random_subset(rng, &record.replicas);
                 record.reassignment = Some(Box::new(Reassignment { original, target }));
             }
         }
@@ -105,12 +105,12 @@ impl Snapshot {
 }
 
 /// Returns some of the replicas in ascending order, sometimes followed by any node.
-fn near(draws: &mut Stream, replicas: &[NodeId]) -> Vec<NodeId> {
+fn random_subset(rng: &mut Stream, replicas: &[NodeId]) -> Vec<NodeId> {
     let mut nodes = replicas.to_vec();
-    nodes.retain(|_| draws.chance(1, 2));
+    nodes.retain(|_| rng.chance(1, 2));
     nodes.sort_unstable();
-    if draws.chance(1, 4) {
-        nodes.push(any_node(draws));
+    if rng.chance(1, 4) {
+        nodes.push(random_node(rng));
     }
     nodes
 }

@@ -99,14 +99,14 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
         let active = nodes.iter().filter(|node| is_active(metadata, **node)).count();
         let needed =
             if metadata.feature_level() >= DRAIN_AWARE_LEVEL { nodes.len() / 2 + 1 } else { nodes.len() };
-        active >= needed && nodes.iter().all(|node| stays(metadata, *node))
+        active >= needed && nodes.iter().all(|node| accepts_replicas(metadata, *node))
     };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
         && assignments.iter().all(is_available)
 }
 
-fn stays(metadata: &Metadata, node: NodeId) -> bool {
+fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
     metadata
         .node(node)
         .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
@@ -144,7 +144,7 @@ fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[
     let are_new_nodes_active =
         target.iter().all(|node| original.contains(node) || is_active(metadata, *node));
     let avoids_draining_nodes =
-        target.iter().all(|node| record.replicas.contains(node) || stays(metadata, *node));
+        target.iter().all(|node| record.replicas.contains(node) || accepts_replicas(metadata, *node));
     let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
     let complete_staying = complete.iter().filter(|node| staying.contains(node)).count();
     let keeps_enough_copies = complete_staying >= complete.len().min(min_in_sync.into());

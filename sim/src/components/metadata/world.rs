@@ -17,7 +17,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::commands::{self, any_node, any_nodes, small};
+use super::commands::{self, random_node, random_nodes, small_number};
 use super::log::Log;
 use super::marks::Mark;
 use super::validity::{is_active, is_valid};
@@ -30,7 +30,7 @@ const FAULTY_TICKS: u32 = 120;
 const HEALING_TICKS: u32 = 400;
 
 pub(super) struct World {
-    draws: Stream,
+    rng: Stream,
     narrates: bool,
     pub(super) marks: Counts,
     now: Instant,
@@ -40,24 +40,24 @@ pub(super) struct World {
     /// The processes that are running.
     processes: SortedMap<NodeId, Registration>,
     /// Time of the last heartbeat that the controller received in each session.
-    heard: SortedMap<NodeEpoch, Instant>,
+    last_heartbeats: SortedMap<NodeEpoch, Instant>,
     /// Commands that were proposed, and may still be applied.
     in_flight: Vec<Command>,
 }
 
 impl World {
-    pub(super) fn new(mut draws: Stream, narrates: bool) -> World {
+    pub(super) fn new(mut rng: Stream, narrates: bool) -> World {
         let settings = Settings {
-            silence_max: Duration::from_secs(draws.between(3, 6)),
-            unfence_hold_max: Duration::from_secs(draws.below(4)),
-            replace_after: Duration::from_secs(draws.between(1, 15)),
-            plan_patience: Duration::from_secs(draws.between(2, 10)),
-            limits: Limits { per_node: 1 << draws.below(2), total: 1 << draws.below(4) },
+            silence_max: Duration::from_secs(rng.between(3, 6)),
+            unfence_hold_max: Duration::from_secs(rng.below(4)),
+            replace_after: Duration::from_secs(rng.between(1, 15)),
+            plan_patience: Duration::from_secs(rng.between(2, 10)),
+            limits: Limits { per_node: 1 << rng.below(2), total: 1 << rng.below(4) },
             ..Settings::default()
         };
         let now = Instant::from_nanos(0);
         World {
-            draws,
+            rng,
             narrates,
             marks: Counts::default(),
             now,
@@ -65,43 +65,43 @@ impl World {
             settings,
             controller: Controller::start(settings, now),
             processes: SortedMap::new(),
-            heard: SortedMap::new(),
+            last_heartbeats: SortedMap::new(),
             in_flight: Vec::new(),
         }
     }
 
     pub(super) fn run(&mut self) {
         let knobs = [Knob::PlanPart, Knob::PartitionsPerStep]
-            .map(|knob| (knob, NonZeroU16::new(1 << self.draws.below(6)).expect("not zero")));
+            .map(|knob| (knob, NonZeroU16::new(1 << self.rng.below(6)).expect("not zero")));
         let _scope = Knobs::from_iter(knobs).enter();
         for _ in 0..20 {
-            self.operate();
+            self.send_operator_command();
         }
         self.heal(None);
-        let commands_max = 1 << self.draws.below(4);
+        let commands_max = 1 << self.rng.below(4);
         for _ in 0..FAULTY_TICKS {
             self.tick();
             self.inject_fault();
-            for _ in 0..self.draws.between(0, commands_max + 1) {
-                self.operate();
+            for _ in 0..self.rng.between(0, commands_max + 1) {
+                self.send_operator_command();
             }
             self.deliver_unreliably();
         }
-        let retired = any_node(&mut self.draws);
+        let retired = random_node(&mut self.rng);
         self.marks.add(Mark::Evacuated, self.log.metadata.partitions_of(retired).next().is_some().into());
         self.heal(Some(retired));
         snapshot::check_round_trip(&self.log.metadata);
-        if self.draws.chance(1, 32) {
-            limits::check_sizes(&mut self.draws, &self.log);
+        if self.rng.chance(1, 32) {
+            limits::check_sizes(&mut self.rng, &self.log);
         }
-        limits::check_settings(&mut self.draws);
+        limits::check_settings(&mut self.rng);
         self.make_leader_unfit();
     }
 
     /// Drains some nodes, and makes one unfit. It must stop leading each partition that has another in-sync replica.
     fn make_leader_unfit(&mut self) {
-        let unfit = any_node(&mut self.draws);
-        for node in any_nodes(&mut self.draws) {
+        let unfit = random_node(&mut self.rng);
+        for node in random_nodes(&mut self.rng) {
             let seen = self.log.metadata.node(node).map(|record| record.changed).unwrap_or_default();
             self.apply(&Command::SetDraining { node, seen, is_draining: true });
         }
@@ -118,28 +118,28 @@ impl World {
     }
 
     fn inject_fault(&mut self) {
-        let node = any_node(&mut self.draws);
-        match self.draws.below(48) {
+        let node = random_node(&mut self.rng);
+        match self.rng.below(48) {
             0 | 1 => drop(self.processes.remove(&node)),
             2..=7 => self.restart(node),
             8 => {
                 self.controller = Controller::start(self.settings, self.now);
-                self.heard.clear();
+                self.last_heartbeats.clear();
             }
             9..=17 => {
                 // A late heartbeat of an earlier process, or one of an outdated process on another disk.
                 let Some(mut other) = self.processes.get(&node).cloned() else { return };
                 other.boot = BootId::new(other.boot.value().saturating_sub(1));
-                if self.draws.chance(1, 2) {
+                if self.rng.chance(1, 2) {
                     other.token = Token::new(other.token.value() + 1);
-                    other.features = small(&mut self.draws, 3);
+                    other.features = small_number(&mut self.rng, 3);
                 }
                 self.send_heartbeat(other);
             }
             18..=20 => self.shrink_partitions(),
-            21..=23 => self.log.check_losses(node, &any_nodes(&mut self.draws)),
+            21..=23 => self.log.check_losses(node, &random_nodes(&mut self.rng)),
             24..=35 => {
-                let is_accepted = snapshot::check_damaged(&mut self.draws, &self.log.metadata);
+                let is_accepted = snapshot::check_damaged(&mut self.rng, &self.log.metadata);
                 self.marks.add(if is_accepted { Mark::SnapshotAccepted } else { Mark::SnapshotRejected }, 1);
             }
             36..=41 => self.create_topic(),
@@ -151,9 +151,9 @@ impl World {
     fn restart(&mut self, node: NodeId) {
         let record = self.log.metadata.node(node);
         let token = record.map_or(Token::new(1), |record| record.token);
-        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.draws.between(1, 3));
+        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.rng.between(1, 3));
         let process = Registration {
-            is_durable: self.draws.chance(3, 4),
+            is_durable: self.rng.chance(3, 4),
             features: FEATURE_LEVEL,
             rack: record.and_then(|record| record.rack.clone()),
             ..Registration::new(node, token, boot, "node:1".parse().expect("a valid name"))
@@ -162,15 +162,16 @@ impl World {
     }
 
     fn create_topic(&mut self) {
-        let draws = &mut self.draws;
-        let name = format!("topic{}", draws.below(3));
-        let replicas = 1 + small::<u16>(draws, 4);
-        let min_in_sync = 1 + small::<u16>(draws, replicas.into());
-        let Ok(assignments) = planning::assign(&self.log.metadata, &name, (0, small(draws, 6)), replicas)
+        let rng = &mut self.rng;
+        let name = format!("topic{}", rng.below(3));
+        let replicas = 1 + small_number::<u16>(rng, 4);
+        let min_in_sync = 1 + small_number::<u16>(rng, replicas.into());
+        let Ok(assignments) =
+            planning::assign(&self.log.metadata, &name, (0, small_number(rng, 6)), replicas)
         else {
             return;
         };
-        let recovery = commands::recovery(draws);
+        let recovery = commands::recovery(rng);
         let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention: Retention::default() };
         self.in_flight.push(Command::CreateTopic { spec, assignments });
     }
@@ -183,12 +184,12 @@ impl World {
         }
     }
 
-    fn operate(&mut self) {
-        let mut command = commands::command(&mut self.draws, &self.log.metadata, self.log.index);
-        if self.draws.chance(1, 3) {
-            commands::distort(&mut self.draws, &self.log.metadata, &mut command);
+    fn send_operator_command(&mut self) {
+        let mut command = commands::command(&mut self.rng, &self.log.metadata, self.log.index);
+        if self.rng.chance(1, 3) {
+            commands::distort(&mut self.rng, &self.log.metadata, &mut command);
         }
-        if self.draws.chance(1, 4) {
+        if self.rng.chance(1, 4) {
             self.in_flight.push(command);
         } else {
             self.apply(&command);
@@ -212,7 +213,7 @@ impl World {
             assert_eq!(schedule.is_finished(), schedule.done + schedule.stale.len() == plan.changes.len());
         }
         for (id, record) in metadata.all_partitions() {
-            if self.draws.chance(1, 3) {
+            if self.rng.chance(1, 3) {
                 self.in_flight.extend(self.repair(id, record));
             }
         }
@@ -223,7 +224,7 @@ impl World {
             && record.token == registration.token
             && record.boot == registration.boot
         {
-            self.heard.insert(record.epoch, self.now);
+            self.last_heartbeats.insert(record.epoch, self.now);
         }
         let heartbeat = Heartbeat { registration, applied: self.log.index, is_leaving: false };
         self.controller.hear(self.now, heartbeat, &self.log.metadata);
@@ -231,8 +232,9 @@ impl World {
 
     /// The controller proposes valid commands. It ends a session that sends heartbeats only for a later process.
     fn is_justified(&self, command: &Command) -> bool {
-        let is_silent =
-            |epoch, timeout: Duration| self.heard.get(epoch).is_none_or(|at| *at + timeout <= self.now);
+        let is_silent = |epoch, timeout: Duration| {
+            self.last_heartbeats.get(epoch).is_none_or(|at| *at + timeout <= self.now)
+        };
         if let Command::FenceNode { epoch, reason: FenceReason::Silent, .. } = command {
             return is_silent(epoch, self.settings.silence_max);
         }
@@ -266,8 +268,8 @@ impl World {
             });
         };
         let in_sync: Vec<_> = active.map(|node| (node, session(node))).collect();
-        let is_news = in_sync.len() > record.in_sync.len() || record.is_recovering;
-        is_news.then_some(Command::AlterPartition(Alteration {
+        let is_change = in_sync.len() > record.in_sync.len() || record.is_recovering;
+        is_change.then_some(Command::AlterPartition(Alteration {
             partition,
             leader,
             node_epoch: session(leader),
@@ -282,10 +284,10 @@ impl World {
     /// Applies, delays, duplicates or loses each command in flight.
     fn deliver_unreliably(&mut self) {
         for command in core::mem::take(&mut self.in_flight) {
-            if self.draws.chance(2, 3) {
+            if self.rng.chance(2, 3) {
                 self.apply(&command);
             }
-            if self.draws.chance(1, 3) {
+            if self.rng.chance(1, 3) {
                 self.in_flight.push(command);
             }
         }
@@ -313,7 +315,7 @@ impl World {
         for node in (1..=5).filter_map(NodeId::new) {
             self.restart(node);
             let seen = self.log.metadata.node(node).map(|record| record.changed);
-            let is_draining = Some(node) == retired && seen.is_some() && self.draws.chance(1, 2);
+            let is_draining = Some(node) == retired && seen.is_some() && self.rng.chance(1, 2);
             self.apply(&Command::SetDraining { node, seen: seen.unwrap_or_default(), is_draining });
             if Some(node) == retired && !is_draining {
                 self.processes.remove(&node);

@@ -38,11 +38,11 @@ pub(super) struct Checker {
     pub(super) applied: Applied,
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
-    pub(super) answered: usize,
+    pub(super) successes: usize,
     /// The requests without a reply, by node.
     pub(super) pending: SortedMap<(u64, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
-    pub(super) lies: bool,
+    pub(super) corrupts_messages: bool,
     outcomes: Vec<(Bytes, Reply)>,
     /// For each node, the exports that it certainly had, with the time at which each one began.
     exports: SortedMap<u64, SortedMap<u64, Instant>>,
@@ -52,13 +52,13 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub(super) fn new(lies: bool) -> Checker {
-        Checker { lies, ..Checker::default() }
+    pub(super) fn new(corrupts_messages: bool) -> Checker {
+        Checker { corrupts_messages, ..Checker::default() }
     }
 
     /// Forgets what has ended with the process of a node.
     pub(super) fn forget(&mut self, node: u64) {
-        self.pending.retain(|(asked, _), _| *asked != node);
+        self.pending.retain(|(target, _), _| *target != node);
         self.exports.remove(&node);
     }
 
@@ -73,7 +73,7 @@ impl Checker {
         if self.narrates {
             println!("{now} node {node} replies to {request}: {:.200}", format!("{reply:?}"));
         }
-        self.note_reply(&reply);
+        self.record_reply(&reply);
         match (self.pending.remove(&(node, request)).expect("a request has only one reply"), reply) {
             (Expected::Outcome(command), reply) => self.outcomes.push((command, reply)),
             (Expected::Export(key), reply) => self.check_export(now, node, key, &reply),
@@ -83,7 +83,7 @@ impl Checker {
         }
     }
 
-    fn note_reply(&mut self, reply: &Reply) {
+    fn record_reply(&mut self, reply: &Reply) {
         if let Reply::Opened { session } = reply {
             self.sessions.push(*session);
         }
@@ -91,7 +91,7 @@ impl Checker {
             reply,
             Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
         );
-        self.answered += usize::from(has_succeeded);
+        self.successes += usize::from(has_succeeded);
         self.marks.add(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)).into());
         self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
     }
@@ -111,7 +111,7 @@ impl Checker {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages have no rule")]
     pub(super) fn check_message(&mut self, node: u64, message: &Message) {
         match message {
-            _ if self.lies => {}
+            _ if self.corrupts_messages => {}
             Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
                 let is_first = self.decided.insert(*call);
                 assert!(is_first, "node {node} handles {call:?} twice");
@@ -131,12 +131,12 @@ impl Checker {
         }
     }
 
-    pub(super) fn note_event(&mut self, event: &Event) {
+    pub(super) fn check_event(&mut self, event: &Event) {
         if self.narrates {
             println!("{event:?}");
         }
         let is_unreadable = matches!(event, Event::SnapshotUnreadable { .. });
-        assert!(self.lies || !is_unreadable, "a corrupt snapshot has reached the state machine");
+        assert!(self.corrupts_messages || !is_unreadable, "a corrupt snapshot has reached the state machine");
         self.marks.add(Mark::Repaired, matches!(event, Event::RecordsRepaired { .. }).into());
     }
 

@@ -21,18 +21,18 @@ pub(super) const RACK_BYTES_MAX: usize = 255;
 
 /// Returns the variants of a message that arrive before it.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are only repeated")]
-pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
+pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
     match &mut message {
         Message::Transfer(transfer) => {
-            let kind = draws.below(60);
+            let kind = rng.below(60);
             let count = if kind == SCATTERED { 50 } else { 1 };
             return (0..count)
-                .map(|_| Message::Transfer(mutate_transfer(draws, kind, transfer.clone())))
+                .map(|_| Message::Transfer(mutate_transfer(rng, kind, transfer.clone())))
                 .collect();
         }
-        Message::Beat(beat) if draws.chance(1, 2) => beat.registration.node = node_id(STRANGER),
+        Message::Beat(beat) if rng.chance(1, 2) => beat.registration.node = node_id(STRANGER),
         Message::Beat(beat) => beat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
-        Message::Alterations(all) if draws.chance(1, 2) => *all = vec![all[0].clone(); 50],
+        Message::Alterations(all) if rng.chance(1, 2) => *all = vec![all[0].clone(); 50],
         Message::Alterations(all) => all[0].leader = node_id(STRANGER),
         Message::Forwards { wanted, .. } if wanted[0].0.number == 0 => {
             wanted[0].1 = Proposal::Command("no sender".into())
@@ -50,8 +50,8 @@ pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> V
             for delivery in
                 deliveries.iter_mut().filter(|delivery| delivery.fetched.fetch.leader_epoch == REPAIR)
             {
-                delivery.fetched.fetch.at = delivery.fetched.fetch.at.plus(draws.below(2));
-                mutate_copy(draws, &mut delivery.records);
+                delivery.fetched.fetch.at = delivery.fetched.fetch.at.plus(rng.below(2));
+                mutate_copy(rng, &mut delivery.records);
             }
         }
         Message::ReadIndex(_) => return vec![message; 4],
@@ -60,25 +60,25 @@ pub(super) fn variants(draws: &mut Stream, from: u64, mut message: Message) -> V
     vec![message]
 }
 
-fn mutate_transfer(draws: &mut Stream, kind: u64, mut message: SnapshotMessage) -> SnapshotMessage {
+fn mutate_transfer(rng: &mut Stream, kind: u64, mut message: SnapshotMessage) -> SnapshotMessage {
     match &mut message {
         SnapshotMessage::Part { parcel, offset, bytes } => match kind {
             0 => parcel.length = u64::MAX,
-            1 => *bytes = flip_bit(draws, bytes),
-            SCATTERED => *offset = draws.below(parcel.length + 1),
-            3..=40 => *offset = *pick(draws, &[parcel.length, u64::MAX]),
+            1 => *bytes = flip_bit(rng, bytes),
+            SCATTERED => *offset = rng.below(parcel.length + 1),
+            3..=40 => *offset = *pick(rng, &[parcel.length, u64::MAX]),
             41 => *bytes = bytes.slice(..bytes.len() / 2),
             _ => bytes.clear(),
         },
-        SnapshotMessage::Received { until, .. } => *until = u64::MAX - draws.below(2),
+        SnapshotMessage::Received { until, .. } => *until = u64::MAX - rng.below(2),
     }
     message
 }
 
-fn mutate_copy(draws: &mut Stream, batches: &mut Vec<Batch>) {
+fn mutate_copy(rng: &mut Stream, batches: &mut Vec<Batch>) {
     let Some(batch) = batches.first_mut() else { return };
-    match draws.below(6) {
-        0 => batch.records = flip_bit(draws, &batch.records),
+    match rng.below(6) {
+        0 => batch.records = flip_bit(rng, &batch.records),
         1 => batch.first = Offset::new(u64::MAX),
         2 => batch.count = 0,
         3 => batch.count = u32::MAX,
@@ -87,20 +87,20 @@ fn mutate_copy(draws: &mut Stream, batches: &mut Vec<Batch>) {
     }
 }
 
-fn flip_bit(draws: &mut Stream, bytes: &[u8]) -> Bytes {
+fn flip_bit(rng: &mut Stream, bytes: &[u8]) -> Bytes {
     let mut bytes = bytes.to_vec();
     if let Some(last) = bytes.last_mut() {
-        *last ^= 1 << draws.below(8);
+        *last ^= 1 << rng.below(8);
     }
     bytes.into()
 }
 
 /// Returns a fetch or a repair request for a partition that does not exist.
-pub(super) fn stray_fetch(draws: &mut Stream) -> Message {
+pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
     let fetch = Fetch {
         session: NodeEpoch::default(),
-        leader_epoch: *pick(draws, &[LeaderEpoch::default(), REPAIR]),
-        at: Offset::new(draws.draw()),
+        leader_epoch: *pick(rng, &[LeaderEpoch::default(), REPAIR]),
+        at: Offset::new(rng.draw()),
         last_epoch: None,
         knows: Default::default(),
     };
@@ -108,8 +108,8 @@ pub(super) fn stray_fetch(draws: &mut Stream) -> Message {
 }
 
 /// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
-pub(super) fn flood_of_forwards(draws: &mut Stream, from: u64, term: Term) -> Message {
-    let boot = BootId::new(draws.draw());
+pub(super) fn flood_of_forwards(rng: &mut Stream, from: u64, term: Term) -> Message {
+    let boot = BootId::new(rng.draw());
     let calls = (1..=16_400).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
     Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
 }

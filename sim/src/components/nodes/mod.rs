@@ -32,22 +32,18 @@ const STEPS_MAX: usize = 500;
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut draws = Seed::new(seed).stream("nodes", 0);
-    let _scope = settings::draw_knobs(&mut draws).enter();
-    let settings = Settings::draw(&mut draws);
-    let lies = draws.chance(1, 8);
+    let mut rng = Seed::new(seed).stream("nodes", 0);
+    let _scope = settings::random_knobs(&mut rng).enter();
+    let settings = Settings::random(&mut rng);
+    let corrupts_messages = rng.chance(1, 8);
     if narrates {
-        println!("{settings:?}, bits flip: {lies}");
+        println!("{settings:?}, bits flip: {corrupts_messages}");
     }
     let result = caught(|| {
-        let mut world = World::new(draws, settings, lies);
+        let mut world = World::new(rng, settings, corrupts_messages);
         world.checker.narrates = narrates;
         Run::new(&mut world).play();
-        Outcome {
-            trace: world.draws.draw(),
-            marks: world.checker.marks.including(Mark::ALL),
-            violation: None,
-        }
+        Outcome { trace: world.rng.draw(), marks: world.checker.marks.including(Mark::ALL), violation: None }
     });
     result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
@@ -58,11 +54,11 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 ///
 /// Panics if a node panics or violates a rule of the world.
 pub fn play_tape(tape: &[u8]) -> usize {
-    let mut draws = Seed::new(0).stream("node", 0).behind(tape);
-    let lies = draws.chance(1, 2);
-    let mut world = World::new(draws, Settings::default(), lies);
+    let mut rng = Seed::new(0).stream("node", 0).behind(tape);
+    let corrupts_messages = rng.chance(1, 2);
+    let mut world = World::new(rng, Settings::default(), corrupts_messages);
     for _ in 0..(tape.len() / 2).min(STEPS_MAX) {
         world.step();
     }
-    world.checker.answered
+    world.checker.successes
 }

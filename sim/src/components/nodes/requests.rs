@@ -23,13 +23,13 @@ use crate::components::envelope::{self, ExportRequest};
 use crate::kit::runtime::choice::pick;
 
 /// Maximum number of sessions that one request may end.
-const ENDED_MAX: usize = 1024;
+const ENDED_SESSIONS_MAX: usize = 1024;
 
 /// Draws a request for a node.
 type Generator = fn(&mut World, u64) -> (Request, Expected);
 
 /// The kinds of requests that any caller may send, each with a number of requests that exceeds its limits.
-const OF_CLIENTS: &[(Generator, u64)] = &[
+const CLIENT_REQUESTS: &[(Generator, u64)] = &[
     (put, 80),
     (put, 10),
     (put, 3),
@@ -39,8 +39,8 @@ const OF_CLIENTS: &[(Generator, u64)] = &[
     (exchange, 10),
     (create_topic, 2),
     (inspect, 40),
-    (|world, node| (world.request(node), Expected::Anything), 30),
-    (|world, node| (world.request_of_records(node), Expected::Anything), 30),
+    (|world, node| (world.random_request(node), Expected::Anything), 30),
+    (|world, node| (world.random_partition_request(node), Expected::Anything), 30),
     (|_, _| (Request::QueryStale { query: "a".into() }, Expected::Anything), 40),
     (
         |world, node| (Request::FollowMetadata { after: world.processes.applied(node) }, Expected::Anything),
@@ -48,7 +48,7 @@ const OF_CLIENTS: &[(Generator, u64)] = &[
     ),
 ];
 /// Those that a node rejects unless an operator sends them.
-const OF_OPERATORS: &[(Generator, u64)] = &[
+const OPERATOR_REQUESTS: &[(Generator, u64)] = &[
     (export, 30),
     (export, 12),
     (export, 4),
@@ -60,10 +60,11 @@ const OF_OPERATORS: &[(Generator, u64)] = &[
 
 /// Sends requests of one kind to a node, without draining it.
 pub(super) fn send(world: &mut World, node: u64) {
-    let needs_operator = world.draws.chance(1, 3);
-    let (generator, flood) = *pick(&mut world.draws, if needs_operator { OF_OPERATORS } else { OF_CLIENTS });
-    let count = if world.draws.chance(10, 25 + flood / 2) { flood } else { 1 };
-    let caller = if world.draws.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
+    let needs_operator = world.rng.chance(1, 3);
+    let (generator, flood) =
+        *pick(&mut world.rng, if needs_operator { OPERATOR_REQUESTS } else { CLIENT_REQUESTS });
+    let count = if world.rng.chance(10, 25 + flood / 2) { flood } else { 1 };
+    let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { principal(world) };
     for _ in 0..count {
         let (request, mut expected) = generator(world, node);
         let may_export = request.is_export() && caller.role() == Caller::Node(node_id(1));
@@ -84,8 +85,8 @@ pub(super) fn populate(world: &mut World, node: u64) {
     let (creation, _) = create_topic(world, node);
     let requests = [
         creation,
-        world.request_of_records(node),
-        world.request_of_records(node),
+        world.random_partition_request(node),
+        world.random_partition_request(node),
         Request::Propose(Proposal::Command(kv::Transaction::new().encode())),
     ];
     for request in requests {
@@ -95,17 +96,17 @@ pub(super) fn populate(world: &mut World, node: u64) {
 
 /// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
 pub(super) fn impersonate_driver(world: &mut World, node: u64) {
-    let reserved = RequestId::new(*pick(&mut world.draws, &[1 << 63, (3 << 62) - 2]));
-    let forbidden = [envelope::request(envelope::ROOM_IS_BACK, &()), Request::HandOver { to: None }];
-    let request = pick(&mut world.draws, &forbidden).clone();
-    let input = if world.draws.chance(1, 2) {
+    let reserved = RequestId::new(*pick(&mut world.rng, &[1 << 63, (3 << 62) - 2]));
+    let forbidden = [envelope::request(envelope::SPACE_IS_AVAILABLE, &()), Request::HandOver { to: None }];
+    let request = pick(&mut world.rng, &forbidden).clone();
+    let input = if world.rng.chance(1, 2) {
         NodeInput::request(reserved, Caller::Operator, Request::Status.into())
     } else {
         Input::Request { id: reserved, from: Caller::Client, request }.into()
     };
-    world.processes.get(node).pending.insert(reserved);
+    world.processes.process_mut(node).pending.insert(reserved);
     world.checker.pending.insert((node, reserved), Expected::Rejection);
-    world.give(node, input);
+    world.handle_and_drain(node, input);
 }
 
 /// Lets more clients call than a node must remember. It must still know the last 4096 of them.
@@ -114,7 +115,7 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
     for number in 0..4200 {
         world.submit(node, Sender::new(client(number), None), Request::Record, Expected::Rejection);
     }
-    let request = envelope::has_seen(&Revocation::Name(client(world.draws.between(200, 4199))));
+    let request = envelope::has_seen(&Revocation::Name(client(world.rng.between(200, 4199))));
     world.submit(
         node,
         Caller::Operator.into(),
@@ -133,7 +134,7 @@ pub(super) fn flood_with_answers(world: &mut World, node: u64) {
 
 fn put(world: &mut World, _: u64) -> (Request, Expected) {
     let number = world.processes.last_request.value();
-    let key = Bytes::from(*pick(&mut world.draws, &["a", "b", "c"]));
+    let key = Bytes::from(*pick(&mut world.rng, &["a", "b", "c"]));
     let command = kv::Command::Put { key, value: number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
@@ -147,7 +148,7 @@ fn put(world: &mut World, _: u64) -> (Request, Expected) {
 }
 
 fn open_session(world: &mut World, _: u64) -> (Request, Expected) {
-    let lifetime = Duration::from_secs(world.draws.between(300, 500));
+    let lifetime = Duration::from_secs(world.rng.between(300, 500));
     (Request::Propose(Proposal::Open { lifetime }), Expected::Anything)
 }
 
@@ -159,28 +160,28 @@ fn watch(world: &mut World, node: u64) -> (Request, Expected) {
 
 /// Draws an exchange whose direction may contradict its request.
 fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
-    let (partition, question) = if let Request::Ask { partition, ask, .. } = world.request_of_records(node) {
-        (partition, ask)
-    } else {
-        (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
-    };
-    let tag = *pick(&mut world.draws, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
-    let fits = matches!(question, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
-    let questions = vec![(
+    let (partition, partition_request) =
+        if let Request::Ask { partition, ask, .. } = world.random_partition_request(node) {
+            (partition, ask)
+        } else {
+            (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
+        };
+    let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
+    let fits = matches!(partition_request, PartitionRequest::Produce(_)) == (tag == envelope::WRITE_EXCHANGE);
+    let requests = vec![(
         world.processes.last_request,
         partition,
-        LeaderEpoch::new(world.draws.below(3)),
-        Question::Plain(question),
+        LeaderEpoch::new(world.rng.below(3)),
+        Question::Plain(partition_request),
     )];
-    let request =
-        envelope::request(tag, &(world.draws.below(3), 1000_u32, Duration::from_secs(1), questions));
+    let request = envelope::request(tag, &(world.rng.below(3), 1000_u32, Duration::from_secs(1), requests));
     (request, if fits { Expected::Anything } else { Expected::Rejection })
 }
 
 fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
-    let replicas = *pick(&mut world.draws, &[2, 3]);
+    let replicas = *pick(&mut world.rng, &[2, 3]);
     let spec = TopicSpec {
-        name: format!("topic-{}", world.draws.below(2)),
+        name: format!("topic-{}", world.rng.below(2)),
         replicas,
         min_in_sync: 1,
         recovery: Recovery::Manual,
@@ -194,14 +195,14 @@ fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
 }
 
 fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
-    let request = match world.draws.below(10) {
+    let request = match world.rng.below(10) {
         0 => return (Request::Record, Expected::Rejection),
         1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
-        2 => Request::Explain { node: node_id(world.draws.between(1, STRANGER)) },
+        2 => Request::Explain { node: node_id(world.rng.between(1, STRANGER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
-        5 => Request::scrub_rate(world.draws.below(2) << 28),
-        6 => envelope::request(*pick(&mut world.draws, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
+        5 => Request::scrub_rate(world.rng.below(2) << 28),
+        6 => envelope::request(*pick(&mut world.rng, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
         7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied(node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
     };
@@ -209,10 +210,10 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 fn export(world: &mut World, _: u64) -> (Request, Expected) {
-    let key = *pick(&mut world.draws, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
-    let begin = ExportRequest::Begin { includes: LogIndex::new(world.draws.below(30)) };
-    let read = ExportRequest::Read(*pick(&mut world.draws, &[0, 0, 1, 2, u64::MAX]));
-    let request = *pick(&mut world.draws, &[begin, begin, begin, read, read, ExportRequest::End]);
+    let key = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
+    let begin = ExportRequest::Begin { includes: LogIndex::new(world.rng.below(30)) };
+    let read = ExportRequest::Read(*pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]));
+    let request = *pick(&mut world.rng, &[begin, begin, begin, read, read, ExportRequest::End]);
     (envelope::request(envelope::EXPORT, &(key, request)), Expected::Export(key))
 }
 
@@ -221,7 +222,7 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
     // This read is admitted before the change, and answered after it.
     let own_grants = envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS);
     world.submit(node, Sender::new(subject, None), own_grants, Expected::Anything);
-    let change = match world.draws.below(5) {
+    let change = match world.rng.below(5) {
         0 | 1 => Change::Restrict(subject, Vec::new()),
         2 => Change::Unrestrict(subject),
         3 => Change::Revoke(Revocation::Name(subject)),
@@ -231,29 +232,29 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 /// Fences or deregisters a node, which may be running.
-fn evict(world: &mut World, asked: u64) -> (Request, Expected) {
-    let node = node_id(world.draws.between(1, NODES + 1));
-    let record = world.processes.node(asked).metadata().node(node);
+fn evict(world: &mut World, target: u64) -> (Request, Expected) {
+    let node = node_id(world.rng.between(1, NODES + 1));
+    let record = world.processes.node(target).metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [
         Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
         Command::DeregisterNode { node, epoch },
     ];
-    let command = pick(&mut world.draws, &commands).clone();
+    let command = pick(&mut world.rng, &commands).clone();
     (Request::Propose(Proposal::Metadata(Box::new(command))), Expected::Anything)
 }
 
 fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
-    let count = *pick(&mut world.draws, &[0, 1, ENDED_MAX + 1]);
+    let count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
     let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); count];
-    let release = world.draws.below(2);
-    let expected = if count > ENDED_MAX { Expected::Rejection } else { Expected::Anything };
+    let release = world.rng.below(2);
+    let expected = if count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
     (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
 }
 
 /// Asks whether a node has seen the operator who asks, or a client that never calls.
 fn has_seen(world: &mut World, _: u64) -> (Request, Expected) {
-    let is_seen = world.draws.chance(1, 2);
+    let is_seen = world.rng.chance(1, 2);
     let subject = Revocation::Name(named(if is_seen { "operator" } else { "absent.client" }));
     (envelope::has_seen(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
 }
@@ -266,7 +267,7 @@ fn principal(world: &mut World) -> Principal {
         Caller::Node(node_id(1)).into(),
         Caller::Node(node_id(STRANGER)).into(),
     ];
-    *pick(&mut world.draws, &all)
+    *pick(&mut world.rng, &all)
 }
 
 fn named(name: &str) -> Principal {

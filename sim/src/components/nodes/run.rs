@@ -74,14 +74,14 @@ impl Run<'_> {
     }
 
     pub(super) fn play(&mut self) {
-        if self.world.draws.chance(3, 4) {
+        if self.world.rng.chance(3, 4) {
             for node in (1..=NODES).cycle().take(30) {
                 requests::populate(self.world, node);
                 self.tick();
             }
         }
         for _ in 0..ACTIONS {
-            let action = match self.world.draws.below(200) {
+            let action = match self.world.rng.below(200) {
                 0..100 => Action::Requests,
                 100..110 => Action::Steps,
                 110..150 => Action::Wait,
@@ -94,9 +94,9 @@ impl Run<'_> {
                 196..199 => Action::Pause,
                 _ => Action::Flood,
             };
-            let any = self.world.draws.between(1, NODES + 1);
+            let any = self.world.rng.between(1, NODES + 1);
             let node = match self.leader() {
-                Some(leader) if self.world.draws.chance(1, 3) => leader,
+                Some(leader) if self.world.rng.chance(1, 3) => leader,
                 _ => any,
             };
             if self.world.checker.narrates {
@@ -104,10 +104,10 @@ impl Run<'_> {
             }
             self.act(action, node);
             self.world.drain(node);
-            self.hop();
+            self.deliver_round();
             self.check_limits(node);
         }
-        if !self.world.checker.lies {
+        if !self.world.checker.corrupts_messages {
             self.heal();
         }
     }
@@ -122,26 +122,26 @@ impl Run<'_> {
                 }
             }
             Action::Wait => {
-                for _ in 0..world.draws.between(1, 8) {
+                for _ in 0..world.rng.between(1, 8) {
                     self.tick();
                 }
             }
             Action::Outage => {
                 let outage =
-                    *pick(&mut world.draws, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
-                self.outage = if world.draws.chance(2, 3) { Some((node, outage)) } else { None };
+                    *pick(&mut world.rng, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
+                self.outage = if world.rng.chance(2, 3) { Some((node, outage)) } else { None };
             }
             Action::Replay => self.replay(node),
             Action::Damage => self.damage(node),
             Action::Stray => self.send_stray_input(node),
             Action::Restart => {
-                world.disk(node).is_full = world.draws.chance(1, 4);
+                world.disk(node).is_full = world.rng.chance(1, 4);
                 world.restart(node);
             }
-            Action::Leave => world.give(node, NodeInput::leave()),
+            Action::Leave => world.handle_and_drain(node, NodeInput::leave()),
             Action::Pause => {
-                let seconds = *pick(&mut world.draws, &[3, 6, 11, 130]);
-                world.skip(Duration::from_secs(seconds));
+                let seconds = *pick(&mut world.rng, &[3, 6, 11, 130]);
+                world.advance_clock(Duration::from_secs(seconds));
             }
             Action::Flood => self.flood(),
         }
@@ -152,14 +152,14 @@ impl Run<'_> {
     }
 
     fn tick(&mut self) {
-        self.world.skip(TICK);
+        self.world.advance_clock(TICK);
         for _ in 0..HOPS_PER_TICK {
-            self.hop();
+            self.deliver_round();
         }
     }
 
     /// Delivers the messages that are in flight, and completes the tasks and jobs that wait.
-    fn hop(&mut self) {
+    fn deliver_round(&mut self) {
         for Packet { from, to, bytes } in std::mem::take(&mut self.world.wire) {
             if ![from, to].iter().any(|node| self.outage == Some((*node, Outage::Network))) {
                 self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
@@ -170,7 +170,7 @@ impl Run<'_> {
             if self.outage != Some((node, Outage::Store)) {
                 for _ in 0..self.world.backlog(node).tasks.len() {
                     let fails = self.is_faulty(500);
-                    self.world.work(node, fails);
+                    self.world.complete_next(node, fails);
                 }
             }
             while self.outage != Some((node, Outage::Jobs))
@@ -182,17 +182,17 @@ impl Run<'_> {
     }
 
     fn is_faulty(&mut self, one_in: u64) -> bool {
-        self.has_faults && self.world.draws.chance(1, one_in)
+        self.has_faults && self.world.rng.chance(1, one_in)
     }
 
     fn deliver(&mut self, from: u64, to: u64, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.is_faulty(if is_frequent { 20 } else { 3 }) {
-            for variant in forgery::variants(&mut self.world.draws, from, message.clone()) {
+            for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
                 self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
             }
             if self.kept.len() == KEPT_MAX {
-                self.kept.swap_remove(self.world.draw(KEPT_MAX));
+                self.kept.swap_remove(self.world.below(KEPT_MAX));
             }
             self.kept.push(KeptMessage { from, to, message: message.clone() });
         }
@@ -202,30 +202,30 @@ impl Run<'_> {
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
     fn run_job(&mut self, node: u64, job: NodeJob) {
         if job.uses_state_machine() || !self.is_faulty(5) {
-            return self.world.give(node, job.run());
+            return self.world.handle_and_drain(node, job.run());
         }
         let Some(failed) = job.observe().map(BackgroundJob::failed) else {
-            return self.world.give(node, job.run());
+            return self.world.handle_and_drain(node, job.run());
         };
         drop(job);
-        for _ in 0..=self.world.draw(2) {
+        for _ in 0..=self.world.below(2) {
             self.world.processes.handle(node, failed.clone().into());
         }
         self.world.drain(node);
     }
 
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
-    fn replay(&mut self, wrong: u64) {
+    fn replay(&mut self, wrong_node: u64) {
         for _ in 0..self.kept.len().min(20) {
-            let KeptMessage { mut from, mut to, message } = pick(&mut self.world.draws, &self.kept).clone();
-            match (self.world.draw(4), &message) {
+            let KeptMessage { mut from, mut to, message } = pick(&mut self.world.rng, &self.kept).clone();
+            match (self.world.below(4), &message) {
                 (_, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. }) => {}
                 (0, _) => from = STRANGER,
-                (1, _) if from != wrong => to = wrong,
+                (1, _) if from != wrong_node => to = wrong_node,
                 _ => {}
             }
             self.world.expects_alarms = true;
-            self.world.give(to, NodeInput::message(node_id(from), message.into()));
+            self.world.handle_and_drain(to, NodeInput::message(node_id(from), message.into()));
             self.world.expects_alarms = false;
         }
     }
@@ -236,45 +236,45 @@ impl Run<'_> {
         let partition =
             world.processes.node(node).metadata().all_partitions().next().map(|(partition, _)| partition);
         if let Some(partition) = partition {
-            let start = Offset::new(world.draws.below(3));
-            let end = start.plus(world.draws.between(1, 9));
+            let start = Offset::new(world.rng.below(3));
+            let end = start.plus(world.rng.between(1, 9));
             world.disk(node).findings.damaged.push((partition, start..end));
-            if world.draws.chance(1, 4) {
+            if world.rng.chance(1, 4) {
                 world.disk(node).unreadable.push(partition);
             }
         }
-        world.disk(node).findings.wants_snapshot = world.draws.chance(1, 4);
-        world.disk(node).findings.is_snapshot_damaged = world.draws.chance(1, 4);
+        world.disk(node).findings.wants_snapshot = world.rng.chance(1, 4);
+        world.disk(node).findings.is_snapshot_damaged = world.rng.chance(1, 4);
         world.submit(node, Caller::Operator.into(), Request::scrub_rate(1 << 28), Expected::Anything);
     }
 
     /// Passes an input about a read or a partition that the node does not know.
     fn send_stray_input(&mut self, node: u64) {
-        let read = ReadId::new(self.world.draws.draw());
-        let input = match self.world.draw(4) {
+        let read = ReadId::new(self.world.rng.draw());
+        let input = match self.world.below(4) {
             0 => Input::Read { id: read, batches: Vec::new() },
             1 => Input::ReadFailed { id: read, reason: "a simulated fault".to_owned() },
             2 => Input::Message {
                 from: node_id(node % NODES + 1),
-                message: forgery::stray_fetch(&mut self.world.draws),
+                message: forgery::stray_fetch(&mut self.world.rng),
             },
             _ => return requests::impersonate_driver(self.world, node),
         };
-        self.world.give(node, input.into());
+        self.world.handle_and_drain(node, input.into());
     }
 
     /// Exceeds a large, fixed limit of the leader. That is slow, so most calls do nothing.
     fn flood(&mut self) {
         let Some(leader) = self.leader() else { return };
         let world = &mut *self.world;
-        match world.draw(10) {
+        match world.below(10) {
             0 => requests::flood_with_names(world, leader),
             1 => requests::flood_with_answers(world, leader),
             2 => {
                 let term = world.processes.node(leader).standing().expect("it leads").term;
                 let from = leader % NODES + 1;
-                let message = forgery::flood_of_forwards(&mut world.draws, from, term);
-                world.give(leader, NodeInput::message(node_id(from), message.into()));
+                let message = forgery::flood_of_forwards(&mut world.rng, from, term);
+                world.handle_and_drain(leader, NodeInput::message(node_id(from), message.into()));
                 world.wire.clear();
             }
             3 => {
@@ -302,7 +302,7 @@ impl Run<'_> {
             let is_valid = registered != node_id(STRANGER)
                 && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
             assert!(
-                is_valid || self.world.checker.lies,
+                is_valid || self.world.checker.corrupts_messages,
                 "an invalid heartbeat has registered node {registered}"
             );
         }
@@ -314,7 +314,7 @@ impl Run<'_> {
         for node in 1..=NODES {
             self.world.disk(node).is_full = false;
         }
-        let is_answered = self.reaches(|run| run.world.checker.pending.is_empty());
+        let is_answered = self.run_until(|run| run.world.checker.pending.is_empty());
         assert!(is_answered, "requests have no reply: {:?}", self.world.checker.pending);
         // A node cannot catch up with a state above its limit, so the operator raises a small one.
         if self.world.settings.limits.snapshot_state_bytes_max < 1 << 20 {
@@ -323,7 +323,7 @@ impl Run<'_> {
                 self.world.restart(node);
             }
         }
-        assert!(self.reaches(Run::has_caught_up), "the nodes do not catch up with a leader");
+        assert!(self.run_until(Run::has_caught_up), "the nodes do not catch up with a leader");
         let first = self.world.processes.node(1);
         for (node, process) in &self.world.processes.running {
             let (_, policy) = process.machine.policy();
@@ -338,7 +338,7 @@ impl Run<'_> {
     }
 
     /// Lets time pass, and returns whether the goal is reached in time.
-    fn reaches(&mut self, goal: fn(&Self) -> bool) -> bool {
+    fn run_until(&mut self, goal: fn(&Self) -> bool) -> bool {
         let deadline = self.world.processes.now + HEALING_MAX;
         while !goal(self) && self.world.processes.now < deadline {
             self.tick();

@@ -40,35 +40,35 @@ impl Default for Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(draws: &mut Stream) -> Settings {
+    pub(super) fn random(rng: &mut Stream) -> Settings {
         let usual = Settings::default().limits;
         let limits = Limits {
-            command_bytes_max: *pick(draws, &[500, usual.command_bytes_max]),
-            proposals_max: *pick(draws, &[2, 30, 200]),
-            reads_max: *pick(draws, &[2, 10, 200]),
-            reads_bytes_max: *pick(draws, &[100, usual.reads_bytes_max]),
-            answer_bytes_per_turn: *pick(draws, &[50, usual.answer_bytes_per_turn]),
-            snapshot_entries: *pick(draws, &[5, 5, 20, 200]),
-            snapshot_part_bytes: *pick(draws, &[8, 30, 2000]),
-            snapshot_state_bytes_max: *pick(draws, &[300, 1000, 1 << 30, 1 << 30]),
-            lease_reads: draws.chance(1, 2),
-            feature_level_max: if draws.chance(1, 4) {
-                *pick(draws, &[1, 3, 5])
+            command_bytes_max: *pick(rng, &[500, usual.command_bytes_max]),
+            proposals_max: *pick(rng, &[2, 30, 200]),
+            reads_max: *pick(rng, &[2, 10, 200]),
+            reads_bytes_max: *pick(rng, &[100, usual.reads_bytes_max]),
+            answer_bytes_per_turn: *pick(rng, &[50, usual.answer_bytes_per_turn]),
+            snapshot_entries: *pick(rng, &[5, 5, 20, 200]),
+            snapshot_part_bytes: *pick(rng, &[8, 30, 2000]),
+            snapshot_state_bytes_max: *pick(rng, &[300, 1000, 1 << 30, 1 << 30]),
+            lease_reads: rng.chance(1, 2),
+            feature_level_max: if rng.chance(1, 4) {
+                *pick(rng, &[1, 3, 5])
             } else {
                 usual.feature_level_max
             },
-            retained_entries: draws.below(5),
+            retained_entries: rng.below(5),
             ..usual
         };
         let behavior = Behavior {
-            is_offloaded: draws.chance(1, 2),
-            freezes_queries: draws.chance(1, 2),
-            declines_exchange: draws.chance(1, 2),
+            is_offloaded: rng.chance(1, 2),
+            freezes_queries: rng.chance(1, 2),
+            declines_exchange: rng.chance(1, 2),
         };
         let mut partitioning = Partitioning::default();
         partitioning.replicas.tail_bytes = 0;
         partitioning.settings.beat_interval = Duration::from_millis(200);
-        Settings { limits, behavior, partitioning: draws.chance(3, 4).then_some(partitioning) }
+        Settings { limits, behavior, partitioning: rng.chance(3, 4).then_some(partitioning) }
     }
 
     pub(super) fn config(&self, node: u64) -> Config {
@@ -81,9 +81,9 @@ impl Settings {
     }
 }
 
-pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
+pub(super) fn random_knobs(rng: &mut Stream) -> Knobs {
     let mut knobs =
         vec![Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];
-    knobs.retain(|_| draws.chance(1, 2));
+    knobs.retain(|_| rng.chance(1, 2));
     knobs.into_iter().map(|knob| (knob, NonZeroU16::MIN)).collect()
 }

@@ -23,21 +23,21 @@ const WIRE_MAX: usize = 96;
 
 impl World {
     pub(super) fn step(&mut self) {
-        let node = self.draws.below(NODES) + 1;
-        match self.draw(64) {
+        let node = self.rng.below(NODES) + 1;
+        match self.below(64) {
             0..=3 => {
-                let millis = self.draws.between(1, 60);
-                self.skip(Duration::from_millis(millis));
+                let millis = self.rng.between(1, 60);
+                self.advance_clock(Duration::from_millis(millis));
             }
             4..=37 => self.deliver(),
             38..=55 => {
-                let fails = self.draw(200) == 0;
-                self.work(node, fails);
+                let fails = self.below(200) == 0;
+                self.complete_next(node, fails);
             }
-            56..=61 => self.ask(node),
-            62 => self.link(node),
+            56..=61 => self.send_request(node),
+            62 => self.flap_link(node),
             _ => {
-                if self.draw(4) == 0 {
+                if self.below(4) == 0 {
                     self.restart(node);
                 }
             }
@@ -51,17 +51,18 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
-        let roll = self.draw(24);
+        let position = if self.below(4) == 0 { self.below(self.wire.len()) } else { 0 };
+        let roll = self.below(24);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
         let may_be_corrupted = roll < 5;
-        let packet = if is_duplicated { self.wire.get(place).cloned() } else { self.wire.remove(place) };
+        let packet =
+            if is_duplicated { self.wire.get(position).cloned() } else { self.wire.remove(position) };
         if is_lost {
             return;
         }
         let Some(Packet { from, to, mut bytes }) = packet else { return };
-        if self.checker.lies && may_be_corrupted {
+        if self.checker.corrupts_messages && may_be_corrupted {
             self.corrupt(&mut bytes);
         }
         self.receive(from, to, &bytes);
@@ -69,66 +70,69 @@ impl World {
 
     /// Flips one or two bits.
     fn corrupt(&mut self, bytes: &mut [u8]) {
-        for _ in 0..=self.draw(2) {
-            let place = self.draw(bytes.len());
-            let bit = self.draw(8);
-            bytes[place] ^= 1 << bit;
+        for _ in 0..=self.below(2) {
+            let position = self.below(bytes.len());
+            let bit = self.below(8);
+            bytes[position] ^= 1 << bit;
         }
     }
 
-    fn link(&mut self, node: u64) {
-        let other = node_id((node + self.draws.below(NODES - 1)) % NODES + 1);
-        self.give(node, NodeInput::link(address(other), LinkState::Down { reason: "a cable".to_owned() }));
-        self.give(node, NodeInput::unreachable(other));
-        self.give(node, link_to(other));
+    fn flap_link(&mut self, node: u64) {
+        let other = node_id((node + self.rng.below(NODES - 1)) % NODES + 1);
+        self.handle_and_drain(
+            node,
+            NodeInput::link(address(other), LinkState::Down { reason: "a cable".to_owned() }),
+        );
+        self.handle_and_drain(node, NodeInput::unreachable(other));
+        self.handle_and_drain(node, link_to(other));
     }
 
     /// Sends a request of a client or an operator to a node.
-    fn ask(&mut self, node: u64) {
-        let request = self.request(node);
-        let from = if self.draw(2) == 0 { Caller::Client } else { Caller::Operator };
+    fn send_request(&mut self, node: u64) {
+        let request = self.random_request(node);
+        let from = if self.below(2) == 0 { Caller::Client } else { Caller::Operator };
         self.submit(node, from.into(), request, Expected::Anything);
         self.drain(node);
     }
 
-    pub(super) fn request(&mut self, node: u64) -> Request {
-        let key = Bytes::from(vec![b'a' + u8::try_from(self.draw(4)).expect("a few")]);
+    pub(super) fn random_request(&mut self, node: u64) -> Request {
+        let key = Bytes::from(vec![b'a' + u8::try_from(self.below(4)).expect("a few")]);
         let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
-        match self.draw(13) {
+        match self.below(13) {
             0..=2 => Request::Propose(Proposal::Command(command)),
             3 => Request::Propose(Proposal::Open { lifetime: Duration::from_secs(2) }),
             4 => match self.checker.sessions.last() {
                 Some(session) => {
-                    let number = self.draws.below(4);
+                    let number = self.rng.below(4);
                     let ticket = Ticket { session: *session, number, oldest: number };
                     Request::Propose(Proposal::Once { ticket, command })
                 }
                 None => Request::Members,
             },
             5 => Request::Query { query: key },
-            6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
-            7 => Request::HandOver { to: Some(node_id(self.draws.below(NODES) + 1)) },
-            8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
-            9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.draws) {
+            6 => Request::Entries { from: LogIndex::new(self.rng.below(40)), limit: 10 },
+            7 => Request::HandOver { to: Some(node_id(self.rng.below(NODES) + 1)) },
+            8 => Request::FollowMetadata { after: LogIndex::new(self.rng.below(60)) },
+            9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.rng) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
                 None => Request::Metadata,
             },
             10 => {
                 let watch =
-                    kv::Query::Watch { range: Range::key(key), after: LogIndex::new(self.draws.below(60)) };
+                    kv::Query::Watch { range: Range::key(key), after: LogIndex::new(self.rng.below(60)) };
                 Request::Query { query: watch.encode() }
             }
-            _ => self.request_of_records(node),
+            _ => self.random_partition_request(node),
         }
     }
 
-    pub(super) fn request_of_records(&mut self, node: u64) -> Request {
+    pub(super) fn random_partition_request(&mut self, node: u64) -> Request {
         let metadata = self.processes.node(node).metadata();
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };
-        let ask = if self.draw(2) == 0 {
-            let acks = [Acks::None, Acks::Leader, Acks::All][self.draw(3)];
+        let ask = if self.below(2) == 0 {
+            let acks = [Acks::None, Acks::Leader, Acks::All][self.below(3)];
             let timeout = Duration::from_secs(1);
             PartitionRequest::Produce(Produce {
                 acks,
@@ -139,7 +143,7 @@ impl World {
             })
         } else {
             PartitionRequest::Consume(Consume {
-                from: Offset::new(self.draws.below(9)),
+                from: Offset::new(self.rng.below(9)),
                 bytes: 100,
                 wait: Duration::ZERO,
                 from_anybody: false,

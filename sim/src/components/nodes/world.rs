@@ -26,7 +26,7 @@ use crate::kit::runtime::choice::below;
 const WARM_UP: Duration = Duration::from_millis(350);
 
 pub(super) struct World {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     pub(super) processes: Processes<u64, Application>,
     pub(super) backlogs: SortedMap<u64, Backlog>,
     disks: SortedMap<u64, Disk>,
@@ -55,9 +55,9 @@ pub(super) struct Backlog {
 }
 
 impl World {
-    pub(super) fn new(draws: Stream, settings: Settings, lies: bool) -> World {
+    pub(super) fn new(rng: Stream, settings: Settings, corrupts_messages: bool) -> World {
         let mut world = World {
-            draws,
+            rng,
             processes: Processes::new(),
             backlogs: SortedMap::new(),
             disks: SortedMap::new(),
@@ -65,13 +65,13 @@ impl World {
             starts: 0,
             expects_alarms: false,
             settings,
-            checker: Checker::new(lies),
+            checker: Checker::new(corrupts_messages),
         };
         for node in 1..=NODES {
             world.boot(node).expect("an empty disk is sound");
         }
         // Random steps would need most of a tape to elect a leader.
-        if !world.draws.chance(1, 4) {
+        if !world.rng.chance(1, 4) {
             world.warm_up();
         }
         world
@@ -99,9 +99,9 @@ impl World {
             if let Some(Packet { from, to, bytes }) = self.wire.pop_front() {
                 self.receive(from, to, &bytes);
             } else if let Some(node) = (1..=NODES).find(|node| is_busy(&self.backlogs[node])) {
-                self.work(node, false);
+                self.complete_next(node, false);
             } else {
-                self.skip(Duration::from_millis(10));
+                self.advance_clock(Duration::from_millis(10));
             }
         }
     }
@@ -110,8 +110,8 @@ impl World {
         self.backlogs.entry(node).or_default()
     }
 
-    pub(super) fn draw(&mut self, bound: usize) -> usize {
-        below(&mut self.draws, bound)
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        below(&mut self.rng, bound)
     }
 
     pub(super) fn disk(&mut self, node: u64) -> &mut Disk {
@@ -126,22 +126,22 @@ impl World {
     }
 
     /// Moves the clock in one jump, and then gives each node a turn.
-    pub(super) fn skip(&mut self, time: Duration) {
+    pub(super) fn advance_clock(&mut self, time: Duration) {
         self.processes.now = self.processes.now + time;
         for node in 1..=NODES {
-            self.turn(node);
+            self.run_turn(node);
         }
     }
 
     pub(super) fn receive(&mut self, from: u64, to: u64, bytes: &[u8]) {
         match OpaqueMessage::decode(bytes) {
-            Ok(message) => self.give(to, NodeInput::message(node_id(from), message)),
-            Err(error) => assert!(self.checker.lies, "no message is corrupted, but: {error}"),
+            Ok(message) => self.handle_and_drain(to, NodeInput::message(node_id(from), message)),
+            Err(error) => assert!(self.checker.corrupts_messages, "no message is corrupted, but: {error}"),
         }
     }
 
     /// Completes the next task of a node's store, or else its next job.
-    pub(super) fn work(&mut self, node: u64, fails: bool) {
+    pub(super) fn complete_next(&mut self, node: u64, fails: bool) {
         self.disk(node).is_failing = fails;
         let result = match self.backlog(node).tasks.pop_front() {
             Some(task) => Some(self.run_task(node, task)),
@@ -149,23 +149,23 @@ impl World {
         };
         self.disk(node).is_failing = false;
         assert!(
-            self.checker.lies || !self.disk(node).has_wrong_copy,
+            self.checker.corrupts_messages || !self.disk(node).has_wrong_copy,
             "node {node} repairs records with a wrong copy"
         );
         if let Some(result) = result {
-            self.give(node, result);
+            self.handle_and_drain(node, result);
         }
     }
 
     /// Ends the process, and starts another one on its disk. The write in progress may reach the disk or not.
     pub(super) fn restart(&mut self, node: u64) {
-        let completes_write = self.draw(2) == 0;
+        let completes_write = self.below(2) == 0;
         let in_progress = self.backlog(node).tasks.pop_front();
         if completes_write && let Some(task) = in_progress {
             drop(task.run(self.disk(node)));
         }
         if let Err(error) = self.boot(node) {
-            assert!(self.checker.lies, "what an honest node wrote makes no sense: {error}");
+            assert!(self.checker.corrupts_messages, "what an honest node wrote makes no sense: {error}");
             // The driver of a node quarantines the files.
             let mut disk = Disk::default();
             let damaged = WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
@@ -186,7 +186,7 @@ impl Driver for World {
 
     /// Checks the invariants of a node after its last output.
     fn poll(&mut self, node: u64) -> Option<NodeOutput> {
-        let machine = &mut self.processes.get(node).machine;
+        let machine = &mut self.processes.process_mut(node).machine;
         let output = machine.poll();
         if output.is_none() {
             machine.assert_invariants();
@@ -196,7 +196,7 @@ impl Driver for World {
 
     /// Restarts a node that has halted.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn carry_out(&mut self, node: u64, output: NodeOutput) {
+    fn handle_output(&mut self, node: u64, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
                 if let Some(to) = recipient(&to) {
@@ -213,11 +213,14 @@ impl Driver for World {
             NodeOutput::Store(task) => self.backlog(node).tasks.push_back(task),
             NodeOutput::Job(job) => self.backlog(node).jobs.push_back(job),
             NodeOutput::Event(alarm @ Event::Alarm { .. }) => {
-                assert!(self.checker.lies || self.expects_alarms, "no message is corrupted, but: {alarm:?}");
+                assert!(
+                    self.checker.corrupts_messages || self.expects_alarms,
+                    "no message is corrupted, but: {alarm:?}"
+                );
             }
-            NodeOutput::Event(event) => self.checker.note_event(&event),
+            NodeOutput::Event(event) => self.checker.check_event(&event),
             NodeOutput::Stop(result) => {
-                let may_halt = self.checker.lies || self.disk(node).has_failed;
+                let may_halt = self.checker.corrupts_messages || self.disk(node).has_failed;
                 assert!(result.is_ok() || may_halt, "node {node} halts without a fault: {result:?}");
                 self.restart(node);
             }

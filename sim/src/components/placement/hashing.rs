@@ -21,8 +21,8 @@ struct Members {
 }
 
 /// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
-pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
-    let points = 1 << draws.below(4);
+pub(super) fn run(rng: &mut Stream, narrates: bool) -> u64 {
+    let points = 1 << rng.below(4);
     let mut members = Members {
         points,
         nodes: SortedMap::new(),
@@ -32,15 +32,15 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
     let mut moves = 0;
     for _ in 0..CHANGES {
         let before = members.clone();
-        members.change(draws);
+        members.change(rng);
         if narrates {
             println!("look up keys on {:?}", Vec::from_iter(members.nodes.values()));
         }
-        members.check_equality(draws, &before);
-        let keys: Vec<u64> = (0..draws.below(12)).map(|_| any_key(draws)).collect();
+        members.check_equality(rng, &before);
+        let keys: Vec<u64> = (0..rng.below(12)).map(|_| random_key(rng)).collect();
         let ranges = members.ring.diff(&before.ring);
         for &key in &keys {
-            let count = usize::try_from(draws.below(8)).expect("small");
+            let count = usize::try_from(rng.below(8)).expect("small");
             members.check_ring(key, count);
             members.check_rendezvous(key, count, &before);
             let from = before.ring.owner(key);
@@ -51,28 +51,28 @@ pub(super) fn run(draws: &mut Stream, narrates: bool) -> u64 {
             assert!(reported.eq(expected), "{ranges:?} is wrong for key {key}");
             moves += u64::from(from != to);
         }
-        members.check_bounded(&keys, draws.below(500));
+        members.check_bounded(&keys, rng.below(500));
     }
     moves
 }
 
 impl Members {
-    fn change(&mut self, draws: &mut Stream) {
-        if draws.chance(1, 500) {
+    fn change(&mut self, rng: &mut Stream) {
+        if rng.chance(1, 500) {
             let weight = POINTS_MAX / self.points;
             let flood =
                 (0..=u32::MAX / POINTS_MAX).map(|id| RingNode { id: id.to_string(), weight, rack: None });
             assert_eq!(self.ring.add_nodes(flood), Err(RingError::Full));
         }
-        if draws.chance(1, 3) {
-            let id = any_id(draws);
+        if rng.chance(1, 3) {
+            let id = random_id(rng);
             let was_member = self.nodes.remove(&id).is_some();
             let expected = if was_member { Ok(()) } else { Err(RingError::Unknown(id.clone())) };
             assert_eq!(self.ring.remove_node(&id), expected);
             assert_eq!(self.rendezvous.remove_node(&id), expected);
             return;
         }
-        let batch: Vec<RingNode> = (0..draws.between(1, 3)).map(|_| any_node(draws)).collect();
+        let batch: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
         let mut nodes = self.nodes.clone();
         let mut rendezvous = self.rendezvous.clone();
         let expected = batch.iter().try_for_each(|node| {
@@ -89,8 +89,8 @@ impl Members {
     }
 
     /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
-    fn check_equality(&self, draws: &mut Stream, before: &Members) {
-        let points = self.points << draws.below(2);
+    fn check_equality(&self, rng: &mut Stream, before: &Members) {
+        let points = self.points << rng.below(2);
         let mut rebuilt = HashRing::new(points);
         assert_eq!(rebuilt.add_nodes(before.nodes.values().cloned()), Ok(()));
         assert_eq!(self.ring == rebuilt, points == self.points && self.nodes == before.nodes);
@@ -162,22 +162,22 @@ fn covers(range: &Moved, place: u64) -> bool {
     place.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
 }
 
-fn any_node(draws: &mut Stream) -> RingNode {
-    let rack = draws.chance(3, 4).then(|| format!("rack{}", draws.below(3)));
-    RingNode { id: any_id(draws), weight: u32::try_from(draws.below(6)).expect("small"), rack }
+fn random_node(rng: &mut Stream) -> RingNode {
+    let rack = rng.chance(3, 4).then(|| format!("rack{}", rng.below(3)));
+    RingNode { id: random_id(rng), weight: u32::try_from(rng.below(6)).expect("small"), rack }
 }
 
 /// Returns an ID whose length is near the limit for hashing without an allocation.
-fn any_id(draws: &mut Stream) -> String {
-    "n".repeat(usize::try_from(draws.between(50, 60)).expect("small"))
+fn random_id(rng: &mut Stream) -> String {
+    "n".repeat(usize::try_from(rng.between(50, 60)).expect("small"))
 }
 
 /// Returns a key that is often on or next to a point of a node.
-fn any_key(draws: &mut Stream) -> u64 {
-    if draws.chance(1, 2) {
-        return draws.draw();
+fn random_key(rng: &mut Stream) -> u64 {
+    if rng.chance(1, 2) {
+        return rng.draw();
     }
-    let place = hash::point(hash::node(&any_id(draws)), 0).wrapping_add(draws.below(3)).wrapping_sub(1);
+    let place = hash::point(hash::node(&random_id(rng)), 0).wrapping_add(rng.below(3)).wrapping_sub(1);
     // This inverts the finalizer of MurmurHash3.
     let mut key = place ^ (place >> 33);
     for inverse in [0x9CB4_B2F8_1293_37DB, 0x4F74_430C_22A5_4005] {

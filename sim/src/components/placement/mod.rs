@@ -13,10 +13,10 @@ use crate::kit::runtime::panics::caught;
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut draws = Seed::new(seed).stream("placement", 0);
-    let mut nodes = planner::nodes(&mut draws);
-    let mut placements = planner::placements(&mut draws);
-    planner::vary(&mut draws, &mut nodes, &mut placements);
+    let mut rng = Seed::new(seed).stream("placement", 0);
+    let mut nodes = planner::nodes(&mut rng);
+    let mut placements = planner::placements(&mut rng);
+    planner::vary(&mut rng, &mut nodes, &mut placements);
     if narrates {
         println!("plan {placements:?}\non {nodes:?}");
     }
@@ -24,8 +24,8 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
     let result = caught(|| {
         let changes = planner::check(&nodes, placements.clone());
         marks.add("a plan changed a partition", u64::from(changes > 0));
-        planner::check_rejection(&mut draws, nodes, placements);
-        marks.add("a key changed its owner", hashing::run(&mut draws, narrates));
+        planner::check_rejection(&mut rng, nodes, placements);
+        marks.add("a key changed its owner", hashing::run(&mut rng, narrates));
     });
     Outcome { trace: 0, marks, violation: result.err() }
 }
@@ -36,7 +36,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 ///
 /// Panics if the plan violates an invariant.
 pub fn play_tape(tape: &[u8]) -> usize {
-    let mut draws = Seed::new(0).stream("planner", 0).behind(tape);
-    let nodes = planner::nodes(&mut draws);
-    planner::check(&nodes, planner::placements(&mut draws))
+    let mut rng = Seed::new(0).stream("planner", 0).behind(tape);
+    let nodes = planner::nodes(&mut rng);
+    planner::check(&nodes, planner::placements(&mut rng))
 }

@@ -22,7 +22,7 @@ use crate::kit::runtime::choice::below;
 const WIRE_MAX: usize = 64;
 
 pub(super) struct Group {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     pub(super) settings: Settings,
     pub(super) members: Vec<Member>,
     /// Messages in flight, each with its sender.
@@ -37,25 +37,25 @@ pub(super) struct Group {
     pub(super) memberships: Vec<Membership>,
     pub(super) requests: u64,
     /// How often timers fire and processes end, from 0 to 3.
-    pub(super) unrest: usize,
+    pub(super) fault_level: usize,
     /// Whether messages may be falsified in ways that their receiver cannot detect.
-    pub(super) lies: bool,
+    pub(super) forges_messages: bool,
     /// Whether a message was falsified. From then on, the members need not agree.
-    pub(super) has_lied: bool,
+    pub(super) has_forged: bool,
     pub(super) narrates: bool,
     pub(super) marks: Counts,
 }
 
 impl Group {
-    pub(super) fn new(mut draws: Stream, membership: &Membership, settings: &Settings) -> Group {
+    pub(super) fn new(mut rng: Stream, membership: &Membership, settings: &Settings) -> Group {
         let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
         let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
         let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
         let start = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
         Group {
-            lies: draws.chance(1, 4),
-            unrest: below(&mut draws, 4),
-            draws,
+            forges_messages: rng.chance(1, 4),
+            fault_level: below(&mut rng, 4),
+            rng,
             settings: settings.clone(),
             members: membership.members().map(start).collect(),
             wire: Vec::new(),
@@ -64,14 +64,14 @@ impl Group {
             committed: SortedMap::new(),
             memberships: vec![membership.clone()],
             requests: 0,
-            has_lied: false,
+            has_forged: false,
             narrates: false,
             marks: Counts::default(),
         }
     }
 
-    pub(super) fn draw(&mut self, bound: usize) -> usize {
-        below(&mut self.draws, bound)
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        below(&mut self.rng, bound)
     }
 
     /// Returns the last index that any member has applied.
@@ -81,28 +81,28 @@ impl Group {
 
     /// Takes one step. The order and the bounds of its draws define the meaning of the fuzzer's tapes.
     pub(super) fn fault_or_progress(&mut self) {
-        let slot = self.draw(self.members.len());
-        match self.draw(61 + 6 * self.unrest) {
-            0..=2 => self.time_out(slot),
+        let slot = self.below(self.members.len());
+        match self.below(61 + 6 * self.fault_level) {
+            0..=2 => self.fire_timer(slot),
             3..=34 => self.deliver_with_faults(),
             35..=55 => self.write(slot),
             56..=59 => self.propose(slot),
             60 => self.restart(slot),
-            more if more % 2 == 0 => self.time_out(slot),
+            more if more % 2 == 0 => self.fire_timer(slot),
             _ => self.restart(slot),
         }
-        self.settle(slot);
+        self.drain(slot);
         let excess = self.wire.len().saturating_sub(WIRE_MAX);
         self.wire.drain(..excess);
     }
 
     /// Takes one step without a fault. The earliest timer fires only if the disks and the network are idle.
     pub(super) fn progress(&mut self) {
-        let slot = self.draw(self.members.len());
+        let slot = self.below(self.members.len());
         while !self.members[slot].writes.is_empty() {
             self.write(slot);
         }
-        self.settle(slot);
+        self.drain(slot);
         if !self.wire.is_empty() {
             let (from, message) = self.wire.remove(0);
             self.deliver(from, message);
@@ -116,8 +116,8 @@ impl Group {
             for member in &mut self.members {
                 member.now = member.now.max(due);
             }
-            self.time_out(slot);
-            self.settle(slot);
+            self.fire_timer(slot);
+            self.drain(slot);
         }
     }
 
@@ -130,7 +130,7 @@ impl Group {
         member.raft.handle(member.now, input);
     }
 
-    pub(super) fn time_out(&mut self, slot: usize) {
+    pub(super) fn fire_timer(&mut self, slot: usize) {
         let member = &mut self.members[slot];
         if let Some(due) = member.raft.deadline() {
             member.now = member.now.max(due);
@@ -147,19 +147,19 @@ impl Group {
             return;
         }
         // Mostly in order, since otherwise an election hardly ever completes.
-        let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
-        let roll = self.draw(16);
+        let position = if self.below(4) == 0 { self.below(self.wire.len()) } else { 0 };
+        let roll = self.below(16);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
-        let is_forged = self.lies && roll == 2;
+        let is_forged = self.forges_messages && roll == 2;
         let (from, mut message) =
-            if is_duplicated { self.wire[place].clone() } else { self.wire.remove(place) };
+            if is_duplicated { self.wire[position].clone() } else { self.wire.remove(position) };
         if is_lost {
             return;
         }
         if is_forged {
-            self.has_lied = true;
-            message.term = Term::new(self.draws.below(8));
+            self.has_forged = true;
+            message.term = Term::new(self.rng.below(8));
         }
         self.deliver(from, message);
     }
@@ -168,7 +168,7 @@ impl Group {
         let to = slot_of(message.to);
         if self.isolated != Some(to) {
             self.handle(to, Input::Message { from, message });
-            self.settle(to);
+            self.drain(to);
         }
     }
 
@@ -191,7 +191,7 @@ impl Group {
         };
         let proposal = self.proposal(slot);
         self.handle(slot, Input::Propose(vec![proposal]));
-        self.settle(slot);
+        self.drain(slot);
     }
 
     /// Makes a unique proposal, to which the member then owes a reply.
@@ -212,10 +212,10 @@ impl Group {
     }
 
     /// Carries out the outputs of a member.
-    pub(super) fn settle(&mut self, slot: usize) {
+    pub(super) fn drain(&mut self, slot: usize) {
         self.apply(slot);
         while let Some(output) = self.members[slot].raft.poll() {
-            self.carry_out(slot, output);
+            self.handle_output(slot, output);
             self.apply(slot);
             self.members[slot].raft.assert_invariants();
         }
@@ -225,7 +225,7 @@ impl Group {
         assert!(member.reads.len() <= open_reads_max, "a read round has no reply");
     }
 
-    fn carry_out(&mut self, slot: usize, output: Output) {
+    fn handle_output(&mut self, slot: usize, output: Output) {
         let member = &mut self.members[slot];
         if self.narrates {
             println!("{} node {} -> {output:?}", member.now, member.id);
@@ -244,17 +244,17 @@ impl Group {
             }
             Output::ReadAt { round, index } => {
                 let applied = member.reads.remove(&round).expect("a read round has one reply");
-                assert!(applied <= index || self.has_lied, "a read at {index} misses entry {applied}");
+                assert!(applied <= index || self.has_forged, "a read at {index} misses entry {applied}");
                 self.marks.add(Mark::Read, 1);
             }
             Output::ReadLost { round } => {
                 _ = member.reads.remove(&round).expect("a read round has one reply")
             }
-            Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_lied => {}
-            Output::Standing(standing) => {
-                if standing.role == Role::Leader {
-                    let leader = *self.leaders.entry(standing.term).or_insert(member.id);
-                    assert_eq!(leader, member.id, "two members lead in {}", standing.term);
+            Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_forged => {}
+            Output::Standing(soft_state) => {
+                if soft_state.role == Role::Leader {
+                    let leader = *self.leaders.entry(soft_state.term).or_insert(member.id);
+                    assert_eq!(leader, member.id, "two members lead in {}", soft_state.term);
                 }
             }
             Output::Membership(membership) => {
@@ -277,7 +277,7 @@ impl Group {
             assert_eq!(entry.at.index, member.applied.next(), "entries are applied in order");
             member.applied = entry.at.index;
             self.handle(slot, Input::Applied(entry.at.index));
-            if !self.has_lied {
+            if !self.has_forged {
                 self.check_applied(entry);
             }
         }

@@ -11,7 +11,7 @@ use rivven_cluster::raft::{
 use super::group::Group;
 use super::marks::Mark;
 use super::member::Member;
-use super::memberships::{draw_change, draw_decoded};
+use super::memberships::{random_change, random_decoded_membership};
 use crate::kit::runtime::choice::pick;
 
 /// Highest index and term that a peer may send.
@@ -19,9 +19,9 @@ const NUMBER_MAX: u64 = 1 << 60;
 
 impl Group {
     pub(super) fn offer_invalid_input(&mut self) {
-        let slot = self.draw(self.members.len());
-        self.settle(slot);
-        match self.draw(8) {
+        let slot = self.below(self.members.len());
+        self.drain(slot);
+        match self.below(8) {
             0 => self.offer_snapshot(slot),
             1 => self.damage_state(slot),
             _ => self.offer_message(slot),
@@ -32,7 +32,7 @@ impl Group {
     fn near(&mut self, value: u64) -> u64 {
         let above = value.saturating_add(1);
         *pick(
-            &mut self.draws,
+            &mut self.rng,
             &[0, 1, value.saturating_sub(1), value, value, value, value, above, above, u64::MAX],
         )
     }
@@ -51,15 +51,15 @@ impl Group {
     }
 
     fn offer_message(&mut self, slot: usize) {
-        let from = pick(&mut self.draws, &self.members).id;
-        let body = self.draw_body(slot);
+        let from = pick(&mut self.rng, &self.members).id;
+        let body = self.random_body(slot);
         let member = &self.members[slot];
         let soft_state = member.raft.standing();
         let before = (soft_state, member.raft.indexes());
-        let leap = *pick(&mut self.draws, &[0, 0, 0, 1, 1 << 21]);
-        let message = Message { to: member.id, term: Term::new(soft_state.term.value() + leap), body };
+        let term_jump = *pick(&mut self.rng, &[0, 0, 0, 1, 1 << 21]);
+        let message = Message { to: member.id, term: Term::new(soft_state.term.value() + term_jump), body };
         let is_stranger = !member.raft.membership().contains(from);
-        let is_invalid = if leap > 1 {
+        let is_invalid = if term_jump > 1 {
             // The receiver approaches the term of a member or of a possible leader.
             is_stranger && !matches!(message.body, Body::Heartbeat { .. })
         } else {
@@ -71,21 +71,21 @@ impl Group {
             assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
             assert_eq!((raft.standing(), raft.indexes()), before, "a rejected message has an effect");
             self.marks.add(Mark::RejectedMessage, 1);
-        } else if self.lies && leap <= 1 {
-            self.has_lied = true;
+        } else if self.forges_messages && term_jump <= 1 {
+            self.has_forged = true;
             self.handle(slot, Input::Message { from, message });
         }
-        self.settle(slot);
+        self.drain(slot);
     }
 
-    fn draw_body(&mut self, slot: usize) -> Body {
+    fn random_body(&mut self, slot: usize) -> Body {
         let at = self.position(slot);
         let commit = self.position(slot);
-        let ballot = Ballot { last: at, commit, transfer: self.draws.chance(1, 2) };
-        let verdict = Verdict { granted: self.draws.chance(1, 2), commit };
-        let context = Bytes::from(vec![0; *pick(&mut self.draws, &[0, 1, 24])]);
+        let ballot = Ballot { last: at, commit, transfer: self.rng.chance(1, 2) };
+        let verdict = Verdict { granted: self.rng.chance(1, 2), commit };
+        let context = Bytes::from(vec![0; *pick(&mut self.rng, &[0, 1, 24])]);
         let commit = commit.index;
-        match self.draw(13) {
+        match self.below(13) {
             0 => Body::AppendAccepted { index: at.index, commit },
             1 => Body::AppendRejected { index: self.position(slot).index, hint: at, commit },
             2 => Body::Vote(ballot),
@@ -97,9 +97,9 @@ impl Group {
             8 => Body::TimeoutNow,
             _ => {
                 let mut entries = Vec::new();
-                for offset in 1..=self.draws.below(3) {
+                for offset in 1..=self.rng.below(3) {
                     let index = LogIndex::new(at.index.value().wrapping_add(offset));
-                    let content = Content::Change(draw_change(&mut self.draws, to_u64(self.members.len())));
+                    let content = Content::Change(random_change(&mut self.rng, to_u64(self.members.len())));
                     entries.push(Entry { at: self.position_near(Position { index, ..at }), content });
                 }
                 Body::Append { previous: at, commit, entries }
@@ -110,7 +110,7 @@ impl Group {
     fn offer_snapshot(&mut self, slot: usize) {
         let at = self.position(slot);
         let term = self.position(slot).term;
-        let (membership, is_sound) = draw_decoded(&mut self.draws);
+        let (membership, is_sound) = random_decoded_membership(&mut self.rng);
         let Member { id, raft, .. } = &self.members[slot];
         let has_position =
             (2..=NUMBER_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
@@ -133,13 +133,13 @@ impl Group {
         let Member { id, now, .. } = self.members[slot];
         let mut disk = self.members[slot].disk.clone();
         let mut is_sound = true;
-        match self.draw(5) {
-            0 => (disk.snapshot.membership, is_sound) = draw_decoded(&mut self.draws),
+        match self.below(5) {
+            0 => (disk.snapshot.membership, is_sound) = random_decoded_membership(&mut self.rng),
             1 => disk.hard_state.commit = self.position(slot).index,
             2 => disk.hard_state.term = self.position(slot).term,
             _ => {
-                let place = self.draw(disk.entries.len() + 1);
-                let at = disk.entries.get_mut(place).map_or(&mut disk.snapshot.at, |entry| &mut entry.at);
+                let position = self.below(disk.entries.len() + 1);
+                let at = disk.entries.get_mut(position).map_or(&mut disk.snapshot.at, |entry| &mut entry.at);
                 *at = self.position_near(*at);
             }
         }

@@ -22,11 +22,10 @@ enum Status {
 type Model = SortedMap<NodeId, Status>;
 
 /// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
-pub(super) fn draw_founders(draws: &mut Stream) -> Membership {
-    let voters = draws.between(1, 6);
+pub(super) fn random_initial_membership(rng: &mut Stream) -> Membership {
+    let voters = rng.between(1, 6);
     let membership = Membership::of_voters((1..=voters).map(node_id));
-    let steps: Vec<Step> =
-        (voters + 1..=draws.between(voters, 6)).map(node_id).map(Step::AddLearner).collect();
+    let steps: Vec<Step> = (voters + 1..=rng.between(voters, 6)).map(node_id).map(Step::AddLearner).collect();
     if steps.is_empty() {
         return membership;
     }
@@ -34,7 +33,7 @@ pub(super) fn draw_founders(draws: &mut Stream) -> Membership {
 }
 
 /// Draws a valid or invalid change of the nodes up to the ID `last`.
-pub(super) fn draw_change(draws: &mut Stream, last: u64) -> Change {
+pub(super) fn random_change(rng: &mut Stream, last: u64) -> Change {
     let kinds = [
         Step::AddLearner,
         Step::AddLearner,
@@ -44,28 +43,26 @@ pub(super) fn draw_change(draws: &mut Stream, last: u64) -> Change {
         Step::Remove,
         Step::Suspend,
     ];
-    match draws.below(16) {
+    match rng.below(16) {
         0 | 1 => Change::Leave,
-        2 => Change::Steps((1..=draws.between(16, 18)).map(|id| Step::Demote(node_id(id))).collect()),
+        2 => Change::Steps((1..=rng.between(16, 18)).map(|id| Step::Demote(node_id(id))).collect()),
         _ => {
-            let count = *pick(draws, &[0, 1, 1, 1, 2, 2, 2, 3]);
-            Change::Steps(
-                (0..count).map(|_| pick(draws, &kinds)(node_id(draws.between(1, last + 1)))).collect(),
-            )
+            let count = *pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]);
+            Change::Steps((0..count).map(|_| pick(rng, &kinds)(node_id(rng.between(1, last + 1)))).collect())
         }
     }
 }
 
 /// Draws a membership as a disk or a peer may present it, and returns whether it is consistent.
-pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
-    let others = *pick(draws, &[0, 1, 1, 2, 63, 65]);
+pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) {
+    let others = *pick(rng, &[0, 1, 1, 2, 63, 65]);
     // These flags select the lists that contain node 1.
-    let voter = draws.chance(1, 3);
-    let outgoing = draws.chance(1, 3);
-    let learner = draws.chance(1, 3);
-    let demoted = draws.chance(1, 3);
-    let removed = draws.chance(1, 3);
-    let suspended = draws.chance(1, 3);
+    let voter = rng.chance(1, 3);
+    let outgoing = rng.chance(1, 3);
+    let learner = rng.chance(1, 3);
+    let demoted = rng.chance(1, 3);
+    let removed = rng.chance(1, 3);
+    let suspended = rng.chance(1, 3);
     let list = |has_first: bool| if has_first { vec![1] } else { Vec::new() };
     let encoded = json!({
         "voters": Vec::from_iter((2..2 + others).chain(list(voter))),
@@ -83,13 +80,13 @@ pub(super) fn draw_decoded(draws: &mut Stream) -> (Membership, bool) {
 }
 
 /// Applies drawn changes to a small or a full membership, and compares the results and the quorums with the model.
-pub(super) fn check_changes(draws: &mut Stream) {
-    let size = *pick(draws, &[1, 2, 3, 4, 64]);
+pub(super) fn check_changes(rng: &mut Stream) {
+    let size = *pick(rng, &[1, 2, 3, 4, 64]);
     let mut model: Model = (1..=size).map(|id| (node_id(id), Status::Voter)).collect();
     let mut membership = Membership::of_voters(model.keys().copied());
     let mut outgoing = None;
     for round in 8..48 {
-        let change = draw_change(draws, 2 * size);
+        let change = random_change(rng, 2 * size);
         let term = Term::new(round / 8);
         let expected = match &change {
             Change::Leave if outgoing.is_some() => Some(model.clone()),
@@ -101,15 +98,15 @@ pub(super) fn check_changes(draws: &mut Stream) {
         let Ok(next) = result else { continue };
         let Some(expected) = expected else { continue };
         let is_joint = matches!(&change, Change::Steps(steps) if steps.len() > 1);
-        outgoing = is_joint.then(|| having(&model, Status::Voter));
+        outgoing = is_joint.then(|| nodes_with(&model, Status::Voter));
         membership = next;
         model = expected;
-        let voters = having(&model, Status::Voter);
+        let voters = nodes_with(&model, Status::Voter);
         assert_eq!(*membership.voters(), voters, "voters after {change:?}");
-        assert_eq!(*membership.removed(), having(&model, Status::Removed), "removed after {change:?}");
+        assert_eq!(*membership.removed(), nodes_with(&model, Status::Removed), "removed after {change:?}");
         let mut nodes = BTreeSet::new();
         for node in model.keys() {
-            if draws.chance(1, 2) {
+            if rng.chance(1, 2) {
                 nodes.insert(*node);
             }
         }
@@ -134,13 +131,13 @@ fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
         next.insert(step.node(), status);
     }
     let named: BTreeSet<NodeId> = steps.iter().map(|step| step.node()).collect();
-    let voters = having(&next, Status::Voter);
-    let members = &(&voters | &having(&next, Status::Learner)) | &having(model, Status::Voter);
+    let voters = nodes_with(&next, Status::Voter);
+    let members = &(&voters | &nodes_with(&next, Status::Learner)) | &nodes_with(model, Status::Voter);
     let has_shape = named.len() == steps.len() && (1..=16).contains(&steps.len());
     let is_valid = has_shape && !voters.is_empty() && members.len() <= MEMBERS_MAX;
     is_valid.then_some(next)
 }
 
-fn having(model: &Model, status: Status) -> BTreeSet<NodeId> {
+fn nodes_with(model: &Model, status: Status) -> BTreeSet<NodeId> {
     model.iter().filter(|(_, held)| **held == status).map(|(id, _)| *id).collect()
 }

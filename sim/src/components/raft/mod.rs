@@ -36,23 +36,23 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 }
 
 fn run(seed: u64, narrates: bool) -> Outcome {
-    let mut draws = Seed::new(seed).stream("raft", 0);
-    memberships::check_changes(&mut draws);
-    let settings = Settings::draw(&mut draws);
-    let _knobs = settings::draw_knobs(&mut draws).enter();
-    let membership = memberships::draw_founders(&mut draws);
-    let mut group = Group::new(draws, &membership, &settings);
+    let mut rng = Seed::new(seed).stream("raft", 0);
+    memberships::check_changes(&mut rng);
+    let settings = Settings::random(&mut rng);
+    let _knobs = settings::random_knobs(&mut rng).enter();
+    let membership = memberships::random_initial_membership(&mut rng);
+    let mut group = Group::new(rng, &membership, &settings);
     group.narrates = narrates;
     for _ in 0..STEPS {
-        match group.draw(16) {
+        match group.below(16) {
             0 | 1 => group.request(),
             2 => group.offer_invalid_input(),
             3 => group.fault_or_progress(),
-            _ if group.unrest == 3 => group.fault_or_progress(),
+            _ if group.fault_level == 3 => group.fault_or_progress(),
             _ => group.progress(),
         }
     }
-    if !group.has_lied {
+    if !group.has_forged {
         group.heal();
     }
     Outcome { trace: 0, marks: group.marks.including(Mark::ALL), violation: None }
@@ -67,8 +67,8 @@ fn run(seed: u64, narrates: bool) -> Outcome {
 ///
 /// Panics if an invariant is violated.
 pub fn play_tape(tape: &[u8]) -> usize {
-    let draws = Seed::new(0).stream("raft", 0).behind(tape);
-    let mut group = Group::new(draws, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
+    let rng = Seed::new(0).stream("raft", 0).behind(tape);
+    let mut group = Group::new(rng, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
     for _ in 0..(tape.len() / 2).min(STEPS) {
         group.fault_or_progress();
     }

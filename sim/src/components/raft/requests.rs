@@ -8,7 +8,7 @@ use rivven_cluster::raft::{Change, Input, Refusal, Snapshot};
 use super::group::{Group, slot_of};
 use super::marks::Mark;
 use super::member::Member;
-use super::memberships::draw_change;
+use super::memberships::random_change;
 use crate::cluster::world::identities::node_id;
 
 /// Maximum number of rounds without faults until every member has applied a new entry.
@@ -18,19 +18,19 @@ impl Group {
     /// Passes a drawn input to a member. Its outputs may wait until it has received further inputs.
     pub(super) fn request(&mut self) {
         let size = self.members.len();
-        let any = self.draw(size);
+        let any = self.below(size);
         let slot = match self.members.iter().position(Member::is_leader) {
-            Some(leader) if self.draws.chance(1, 2) => leader,
+            Some(leader) if self.rng.chance(1, 2) => leader,
             _ => any,
         };
-        let peer = node_id(self.draws.between(1, to_u64(size) + 2));
-        match self.draw(40) {
+        let peer = node_id(self.rng.between(1, to_u64(size) + 2));
+        match self.below(40) {
             // A joint membership is brief, so its leader would otherwise hardly ever change.
-            0..=19 if self.members[slot].raft.membership().is_joint() && self.draws.chance(1, 2) => {
+            0..=19 if self.members[slot].raft.membership().is_joint() && self.rng.chance(1, 2) => {
                 self.step_down(slot)
             }
             0..=7 => {
-                let proposals = (0..self.draw(4)).map(|_| self.proposal(slot)).collect();
+                let proposals = (0..self.below(4)).map(|_| self.proposal(slot)).collect();
                 self.handle(slot, Input::Propose(proposals));
             }
             8..=12 => {
@@ -41,40 +41,40 @@ impl Group {
             }
             13..=20 => {
                 let id = Some(self.proposal(slot).id);
-                let change = self.draw_likely_change(slot);
+                let change = self.random_likely_change(slot);
                 self.handle(slot, Input::Change { id, change });
             }
             21 => self.handle(slot, Input::Note(Bytes::from_static(b"note"))),
             22 => self.handle(slot, Input::HandOver(peer)),
             23 => self.step_down(slot),
             24 => self.handle(slot, Input::Unreachable(peer)),
-            25..=27 => self.members[slot].is_stalled = self.draws.chance(1, 4),
-            28..=30 => self.isolated = self.draws.chance(1, 3).then_some(any),
+            25..=27 => self.members[slot].is_stalled = self.rng.chance(1, 4),
+            28..=30 => self.isolated = self.rng.chance(1, 3).then_some(any),
             31..=34 => self.compact(slot),
             _ => self.transfer_snapshot(slot),
         }
-        if self.draws.chance(1, 8) {
+        if self.rng.chance(1, 8) {
             self.restore_image(slot);
         }
-        if self.draws.chance(3, 4) {
-            self.settle(slot);
+        if self.rng.chance(3, 4) {
+            self.drain(slot);
         }
     }
 
     /// Makes a member step down. Its election timeout may end before its pending writes.
     fn step_down(&mut self, slot: usize) {
         self.handle(slot, Input::StepDown);
-        if self.draws.chance(1, 2) {
-            self.time_out(slot);
+        if self.rng.chance(1, 2) {
+            self.fire_timer(slot);
         }
     }
 
     /// Draws a change, preferably one that is valid and leaves the group at its size.
-    fn draw_likely_change(&mut self, slot: usize) -> Change {
+    fn random_likely_change(&mut self, slot: usize) -> Change {
         loop {
-            let change = draw_change(&mut self.draws, to_u64(self.members.len()));
+            let change = random_change(&mut self.rng, to_u64(self.members.len()));
             let is_valid = self.members[slot].raft.check_change(&change).is_ok();
-            if (is_valid && change.leavers().next().is_none()) || self.draws.chance(1, 8) {
+            if (is_valid && change.leavers().next().is_none()) || self.rng.chance(1, 8) {
                 return change;
             }
         }
@@ -82,7 +82,7 @@ impl Group {
 
     /// Saves a snapshot of the applied entries, and removes them from the log.
     fn compact(&mut self, slot: usize) {
-        self.settle(slot);
+        self.drain(slot);
         let member = &mut self.members[slot];
         if member.writes.iter().any(|write| write.snapshot.is_some()) {
             return;
@@ -91,7 +91,7 @@ impl Group {
         let membership = member.raft.membership().clone();
         member.disk.snapshot = Snapshot { at, membership: membership.clone(), state: Bytes::new() };
         member.disk.entries.retain(|entry| entry.at.index > at.index);
-        let retained = self.draws.below(3);
+        let retained = self.rng.below(3);
         self.handle(slot, Input::Compact { at, membership, retained });
     }
 
@@ -102,7 +102,7 @@ impl Group {
         let from = sender.id;
         let term = sender.raft.standing().term;
         let snapshot = sender.disk.snapshot.clone();
-        self.settle(slot_of(to));
+        self.drain(slot_of(to));
         let receiver = &mut self.members[slot_of(to)];
         let verdict = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
         if verdict.is_ok() {
@@ -110,7 +110,7 @@ impl Group {
             receiver.unapplied.clear();
             self.handle(slot_of(to), Input::Install { from, term, snapshot });
             self.restore_image(slot_of(to));
-            self.settle(slot_of(to));
+            self.drain(slot_of(to));
             self.marks.add(Mark::Installed, 1);
         }
         let arrived = matches!(verdict, Ok(()) | Err(Refusal::SnapshotBehind));
@@ -121,7 +121,7 @@ impl Group {
     fn restore_image(&mut self, slot: usize) {
         let member = &mut self.members[slot];
         let Some(image) = member.raft.image() else { return };
-        if self.has_lied || !member.unapplied.is_empty() {
+        if self.has_forged || !member.unapplied.is_empty() {
             return;
         }
         if self.narrates {

@@ -17,16 +17,16 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(draws: &mut Stream) -> Settings {
-        Settings { timing: draw_timing(draws), flow: draw_flow(draws) }
+    pub(super) fn random(rng: &mut Stream) -> Settings {
+        Settings { timing: random_timing(rng), flow: random_flow(rng) }
     }
 }
 
-fn draw_timing(draws: &mut Stream) -> Timing {
+fn random_timing(rng: &mut Stream) -> Timing {
     loop {
-        let heartbeat = *pick(draws, &[0, 9, 10, 11, 50]);
-        let shortest: u64 = *pick(draws, &[20, 22, 100, 500]);
-        let longest = shortest + *pick(draws, &[0, 100, 500, 3_600_000]);
+        let heartbeat = *pick(rng, &[0, 9, 10, 11, 50]);
+        let shortest: u64 = *pick(rng, &[20, 22, 100, 500]);
+        let longest = shortest + *pick(rng, &[0, 100, 500, 3_600_000]);
         let timing = Timing {
             heartbeat_interval: Duration::from_millis(heartbeat),
             election_timeout: Duration::from_millis(shortest)..Duration::from_millis(longest),
@@ -40,12 +40,12 @@ fn draw_timing(draws: &mut Stream) -> Timing {
     }
 }
 
-fn draw_flow(draws: &mut Stream) -> Flow {
+fn random_flow(rng: &mut Stream) -> Flow {
     loop {
         let flow = Flow {
-            append_bytes_max: *pick(draws, &[0, 1, 64, 1 << 19, u64::MAX]),
-            appends_in_flight_max: *pick(draws, &[0, 1, 4, 128, usize::MAX]),
-            uncommitted_bytes_max: *pick(draws, &[0, 64, 1 << 25, u64::MAX]),
+            append_bytes_max: *pick(rng, &[0, 1, 64, 1 << 19, u64::MAX]),
+            appends_in_flight_max: *pick(rng, &[0, 1, 4, 128, usize::MAX]),
+            uncommitted_bytes_max: *pick(rng, &[0, 64, 1 << 25, u64::MAX]),
         };
         let is_valid =
             flow.append_bytes_max <= flow.uncommitted_bytes_max && flow.appends_in_flight_max <= 1 << 20;
@@ -57,7 +57,7 @@ fn draw_flow(draws: &mut Stream) -> Flow {
 }
 
 /// Draws the limits on the work of one step.
-pub(super) fn draw_knobs(draws: &mut Stream) -> Knobs {
-    let lower = |knob| Some((knob, NonZeroU16::new(*pick(draws, &[0, 0, 1, 4]))?));
-    [Knob::AppliedPerStep, Knob::SentPerStep].into_iter().filter_map(lower).collect()
+pub(super) fn random_knobs(rng: &mut Stream) -> Knobs {
+    let lowered_knob = |knob| Some((knob, NonZeroU16::new(*pick(rng, &[0, 0, 1, 4]))?));
+    [Knob::AppliedPerStep, Knob::SentPerStep].into_iter().filter_map(lowered_knob).collect()
 }

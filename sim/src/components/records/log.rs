@@ -27,8 +27,8 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn apply(&mut self, now: Instant, what: &What) {
-        match what {
+    pub(super) fn apply(&mut self, now: Instant, change: &What) {
+        match change {
             What::Append(batch) => return self.append(now, batch),
             What::Committed(_) => return,
             What::Truncate(end) => {
@@ -70,8 +70,8 @@ impl Log {
 
     /// Returns the batch with the record at an offset.
     pub(super) fn at(&self, offset: Offset) -> Option<&Batch> {
-        let place = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
-        self.batches.get(place).map(|(batch, _)| batch).filter(|batch| batch.first <= offset)
+        let position = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
+        self.batches.get(position).map(|(batch, _)| batch).filter(|batch| batch.first <= offset)
     }
 
     /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_max`.

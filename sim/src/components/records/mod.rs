@@ -63,7 +63,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
 }
 
 struct World {
-    random: Stream,
+    rng: Stream,
     narrates: bool,
     marks: Counts,
     now: Instant,
@@ -76,14 +76,14 @@ struct World {
     proposals: Vec<Alteration>,
     settings: Settings,
     /// Whether the cluster has an ID, so that it accepts opaque batches.
-    has_id: bool,
+    has_cluster_id: bool,
     replicas: Replicas,
     /// The log with all changes that the node has requested, and with the durable ones.
     log: Log,
     durable: Log,
     disk: Logs<Bytes>,
     /// Changes that wait for the next write.
-    open: Vec<Change>,
+    unwritten: Vec<Change>,
     writing: Option<PendingWrite>,
     reads: Vec<PendingRead>,
     last_request: RequestId,
@@ -107,18 +107,18 @@ struct PendingRead {
 }
 
 impl World {
-    fn new(mut random: Stream, narrates: bool) -> World {
+    fn new(mut rng: Stream, narrates: bool) -> World {
         let settings = Settings {
-            tail_bytes: to_usize(random.below(3) * 500),
-            answer_bytes: to_usize(random.between(1, 400)),
-            batch_bytes_max: to_usize(random.between(50, 100)),
-            waiting_max: to_usize(random.between(2, 12)),
+            tail_bytes: to_usize(rng.below(3) * 500),
+            answer_bytes: to_usize(rng.between(1, 400)),
+            batch_bytes_max: to_usize(rng.between(50, 100)),
+            waiting_max: to_usize(rng.between(2, 12)),
             retries_within: RETRIES_WITHIN,
             ..Settings::default()
         };
         World {
-            has_id: random.chance(1, 2),
-            random,
+            has_cluster_id: rng.chance(1, 2),
+            rng,
             narrates,
             marks: Counts::default(),
             now: Instant::ORIGIN,
@@ -133,7 +133,7 @@ impl World {
             log: Log::default(),
             durable: Log::default(),
             disk: Logs::default(),
-            open: Vec::new(),
+            unwritten: Vec::new(),
             writing: None,
             reads: Vec::new(),
             last_request: RequestId::new(0),
@@ -149,7 +149,7 @@ impl World {
         let settles_one_in = self.pick(&[1, 2, 30]);
         for _ in 0..STEPS {
             self.step();
-            if self.random.chance(1, settles_one_in) {
+            if self.rng.chance(1, settles_one_in) {
                 self.settle();
             }
             self.drain();
@@ -158,7 +158,7 @@ impl World {
         self.elect(OWN);
         for _ in 0..4 {
             self.finish_work();
-            self.pass(RETENTION_SECONDS.into());
+            self.advance_seconds(RETENTION_SECONDS.into());
         }
         assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
         if self.replica().view().retention.seconds.is_some() {
@@ -168,7 +168,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        match self.random.below(200) {
+        match self.rng.below(200) {
             0..35 => self.produce(),
             35..60 => self.consume(),
             60..105 if self.replica().leads().is_some() => self.fetch(),
@@ -176,12 +176,13 @@ impl World {
             105..117 => self.complete_read(),
             117..137 => {
                 let seconds = self.pick(&[0, 1, 1, 4, 25]);
-                self.pass(seconds);
+                self.advance_seconds(seconds);
             }
             137..139 => {
-                let right = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN)).0;
-                self.wall = WallSeconds(self.pick(&[0, right - 5000, right - 70, right, right + 5000]));
-                self.pass(0);
+                let correct = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN)).0;
+                self.wall =
+                    WallSeconds(self.pick(&[0, correct - 5000, correct - 70, correct, correct + 5000]));
+                self.advance_seconds(0);
             }
             139..145 => self.apply_proposals(),
             145..148 => {
@@ -189,12 +190,12 @@ impl World {
                 self.elect(leader);
             }
             148 => self.restart(),
-            149 if self.random.chance(1, 2) => self.replace_topic(),
+            149 if self.rng.chance(1, 2) => self.replace_topic(),
             _ => self.write(),
         }
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance_seconds(&mut self, seconds: u64) {
         let time = Duration::from_secs(seconds);
         self.now = self.now + time;
         self.wall = self.wall.plus(time);
@@ -208,8 +209,8 @@ impl World {
         self.replicas.replica(self.partition).expect("the node hosts the partition")
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        *pick(&mut self.random, choices)
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        *pick(&mut self.rng, items)
     }
 
     fn narrate(&self, event: &dyn core::fmt::Debug) {

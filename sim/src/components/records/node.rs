@@ -32,13 +32,13 @@ impl World {
                         self.log.assert_expired(start, self.now, self.wall_max);
                     }
                     self.log.apply(self.now, &change.what);
-                    self.open.push(change.clone());
+                    self.unwritten.push(change.clone());
                 }
                 Output::Send { to, message } => self.check_message(*to, message),
                 Output::Propose(alterations) => self.proposals.extend_from_slice(alterations),
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
-                    let result = self.random.chance(1, 2).then(|| self.disk.read(read));
+                    let result = self.rng.chance(1, 2).then(|| self.disk.read(read));
                     self.reads.push(PendingRead { id: *id, read: *read, result });
                 }
             }
@@ -66,17 +66,20 @@ impl World {
             self.replicas.written(marks);
         }
         let (committed, marks) = self.replicas.close_batch();
-        self.open.extend(committed);
-        self.writing =
-            Some(PendingWrite { changes: core::mem::take(&mut self.open), marks, log: self.log.clone() });
+        self.unwritten.extend(committed);
+        self.writing = Some(PendingWrite {
+            changes: core::mem::take(&mut self.unwritten),
+            marks,
+            log: self.log.clone(),
+        });
     }
 
     pub(super) fn complete_read(&mut self) {
         if self.reads.is_empty() {
             return;
         }
-        let place = below(&mut self.random, self.reads.len());
-        let PendingRead { id, read, result } = self.reads.swap_remove(place);
+        let position = below(&mut self.rng, self.reads.len());
+        let PendingRead { id, read, result } = self.reads.swap_remove(position);
         self.narrate(&id);
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
     }
@@ -100,21 +103,21 @@ impl World {
         self.replicas.abandon();
         self.drain();
         assert!(self.pending.is_empty(), "these requests have no reply: {:?}", self.pending);
-        self.open.clear();
+        self.unwritten.clear();
         self.reads.clear();
         self.writing = None;
         self.log = self.durable.clone();
         self.replicas = Replicas::start(OWN, self.settings, self.disk.stored());
-        self.enter(session);
+        self.enter_session(session);
     }
 
     pub(super) fn begin_session(&mut self) {
         let session = self.register(OWN);
-        self.enter(session);
+        self.enter_session(session);
     }
 
-    fn enter(&mut self, session: NodeEpoch) {
-        self.replicas.note_cluster(self.has_id.then(|| ClusterId::new(1)));
+    fn enter_session(&mut self, session: NodeEpoch) {
+        self.replicas.note_cluster(self.has_cluster_id.then(|| ClusterId::new(1)));
         let all = self.replicas.begin(session, &self.metadata);
         self.replicas.observe(self.now, &self.metadata, &all);
     }
@@ -127,7 +130,7 @@ impl World {
         let address = format!("node{node}:1").parse().expect("the address is valid");
         let new = Registration::new(node, Token::new(1), BootId::new(self.index.value()), address);
         let features = self.pick(&[1, 6]);
-        self.order(&Command::RegisterNode(Registration { known, features, ..new }))
+        self.apply_metadata(&Command::RegisterNode(Registration { known, features, ..new }))
             .expect("the node is fenced");
         self.set_fenced(node, false);
         self.session(node)
@@ -146,7 +149,7 @@ impl World {
         } else {
             Command::UnfenceNode { node, epoch, seen, applied: seen }
         };
-        self.order(&command).expect("the command names the current session");
+        self.apply_metadata(&command).expect("the command names the current session");
     }
 
     /// Makes a node the leader, and then shows the replicas the metadata from before that.
@@ -157,8 +160,12 @@ impl World {
         let record = self.metadata.partition(self.partition).expect("the topic exists");
         if record.leader.is_none() {
             let election = Election::Unclean(leader);
-            self.order(&Command::ElectLeader { partition: self.partition, epoch: record.epoch, election })
-                .expect("the node is active");
+            self.apply_metadata(&Command::ElectLeader {
+                partition: self.partition,
+                epoch: record.epoch,
+                election,
+            })
+            .expect("the node is active");
         }
         self.set_fenced(other, false);
         self.observe();
@@ -168,7 +175,7 @@ impl World {
 
     pub(super) fn apply_proposals(&mut self) {
         for alteration in core::mem::take(&mut self.proposals) {
-            match self.order(&Command::AlterPartition(alteration.clone())) {
+            match self.apply_metadata(&Command::AlterPartition(alteration.clone())) {
                 Ok(_) => self.observe(),
                 Err(refusal) => self.replicas.refused(self.now, &alteration, &refusal),
             }
@@ -177,7 +184,7 @@ impl World {
 
     pub(super) fn create_topic(&mut self) {
         let retention =
-            Retention { bytes: None, seconds: self.random.chance(5, 6).then_some(RETENTION_SECONDS) };
+            Retention { bytes: None, seconds: self.rng.chance(5, 6).then_some(RETENTION_SECONDS) };
         let spec = TopicSpec {
             name: "topic".to_owned(),
             replicas: 2,
@@ -186,7 +193,7 @@ impl World {
             retention,
         };
         let assignments = vec![self.pick(&[[OWN, PEER], [PEER, OWN]]).to_vec()];
-        let outcome = self.order(&Command::CreateTopic { spec, assignments });
+        let outcome = self.apply_metadata(&Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic was created: {outcome:?}") };
         self.partition.topic = topic;
         self.observe();
@@ -194,8 +201,8 @@ impl World {
 
     /// Deletes the topic, and creates it again. The process may learn of the deletion only in a new session.
     pub(super) fn replace_topic(&mut self) {
-        self.order(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
-        if self.random.chance(1, 2) {
+        self.apply_metadata(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
+        if self.rng.chance(1, 2) {
             self.begin_session();
         } else {
             self.observe();
@@ -206,7 +213,7 @@ impl World {
         self.create_topic();
     }
 
-    fn order(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+    fn apply_metadata(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.narrate(command);
         self.index = self.index.next();
         let (result, _) = self.metadata.apply(self.index, command);

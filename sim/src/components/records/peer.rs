@@ -10,18 +10,18 @@ use super::{Mark, OWN, PEER, World};
 
 impl World {
     /// Draws an offset in or next to the log, which may be inside a batch.
-    pub(super) fn any_offset(&mut self) -> Offset {
+    pub(super) fn random_offset(&mut self) -> Offset {
         let first = self.log.start.value().saturating_sub(1);
-        Offset::new(first).plus(self.random.below(self.log.end.value() - first + 2))
+        Offset::new(first).plus(self.rng.below(self.log.end.value() - first + 2))
     }
 
     pub(super) fn fetch(&mut self) {
-        let at = if self.random.chance(1, 3) { self.log.end } else { self.any_offset() };
+        let at = if self.rng.chance(1, 3) { self.log.end } else { self.random_offset() };
         let last = at.value().checked_sub(1).and_then(|last| self.log.at(Offset::new(last)));
         let last_epoch = last.map(|batch| batch.epoch);
-        let from = if self.random.chance(1, 20) { OWN } else { PEER };
+        let from = if self.rng.chance(1, 20) { OWN } else { PEER };
         let leader_epoch = self.replica().view().partition.leader_epoch;
-        let knows = (self.any_offset(), self.log.start);
+        let knows = (self.random_offset(), self.log.start);
         let fetch = Fetch { session: self.session(from), leader_epoch, at, last_epoch, knows };
         self.narrate(&fetch);
         self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
@@ -43,12 +43,14 @@ impl World {
     /// Responds to the node's fetch, if it has one.
     pub(super) fn deliver(&mut self) {
         let Some((_, fetch)) = self.replica().fetch() else { return };
-        let answer = match self.random.below(40) {
-            0 => Answer::OutOfRange { start: self.any_offset() },
-            1 if self.random.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
+        let answer = match self.rng.below(40) {
+            0 => Answer::OutOfRange { start: self.random_offset() },
+            1 if self.rng.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
             // This offset asks only for the start of the log.
             _ if fetch.at == Offset::new(u64::MAX) => Answer::OutOfRange { start: self.log.start },
-            2..7 => Answer::Diverges { epoch: fetch.last_epoch.unwrap_or_default(), end: self.any_offset() },
+            2..7 => {
+                Answer::Diverges { epoch: fetch.last_epoch.unwrap_or_default(), end: self.random_offset() }
+            }
             _ => return self.deliver_batches(fetch),
         };
         self.respond(Fetched { fetch, answer }, Vec::new());
@@ -56,8 +58,8 @@ impl World {
 
     fn deliver_batches(&mut self, fetch: Fetch) {
         let mut batches = Vec::new();
-        for _ in 0..self.random.below(6) {
-            batches.push(self.any_batch(batches.last().map_or(fetch.at, Batch::end), fetch.leader_epoch));
+        for _ in 0..self.rng.below(6) {
+            batches.push(self.random_batch(batches.last().map_or(fetch.at, Batch::end), fetch.leader_epoch));
         }
         let mut expected = self.log.clone();
         let mut is_valid = batches.iter().all(|batch| records::is_sound(&batch.records));
@@ -67,8 +69,8 @@ impl World {
                 expected.apply(self.now, &What::Append(batch.clone()));
             }
         }
-        let high_watermark = if self.random.chance(1, 2) { expected.end } else { self.any_offset() };
-        let start = if self.random.chance(1, 8) { self.any_offset() } else { self.log.start };
+        let high_watermark = if self.rng.chance(1, 2) { expected.end } else { self.random_offset() };
+        let start = if self.rng.chance(1, 8) { self.random_offset() } else { self.log.start };
         let is_useless = !is_valid && expected.end == self.log.end;
         if is_useless {
             self.settle();
@@ -84,11 +86,12 @@ impl World {
         self.marks.add(if is_valid { Mark::Replicated } else { Mark::Forged }, 1);
     }
 
-    fn any_batch(&mut self, first: Offset, epoch: LeaderEpoch) -> Batch {
-        let (count, records) = self.any_records();
-        let mut batch = Batch { first, epoch, count, stamp: self.any_stamp(), time: self.wall, records };
-        match self.random.below(50) {
-            0 => batch.first = self.any_offset(),
+    fn random_batch(&mut self, first: Offset, epoch: LeaderEpoch) -> Batch {
+        let (count, records) = self.random_records();
+        let mut batch =
+            Batch { first, epoch, count, stamp: self.random_producer_sequence(), time: self.wall, records };
+        match self.rng.below(50) {
+            0 => batch.first = self.random_offset(),
             1 => batch.count = 0,
             2 => batch.epoch = epoch.next(),
             3 => batch.epoch = LeaderEpoch::default(),

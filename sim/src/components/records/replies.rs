@@ -25,7 +25,7 @@ impl World {
                 self.check_consumed(consume.from, batches);
             }
             (_, Err(_)) => {}
-            (ask, Ok(answer)) => panic!("{answer:?} does not answer {ask:?}"),
+            (partition_request, Ok(answer)) => panic!("{answer:?} does not answer {partition_request:?}"),
         }
     }
 

@@ -19,14 +19,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     pub(super) fn produce(&mut self) {
-        let produce = self.any_produce();
+        let produce = self.random_produce();
         let is_valid = self.is_valid(&produce);
         let is_full = self.pending.len() - self.consumers() >= self.settings.waiting_max;
         let is_in_sequence = produce.stamp.is_none_or(|stamp| {
             self.log.sequences.get(&stamp.producer).is_none_or(|next| *next == stamp.sequence)
         });
         let end = self.log.end;
-        let error = self.ask(PartitionRequest::Produce(produce));
+        let error = self.send_request(PartitionRequest::Produce(produce));
         if let Some(batch) = self.log.at(end) {
             assert_eq!(error, None, "a rejected batch was appended");
             assert!(is_in_sequence, "{batch:?} is out of sequence");
@@ -45,22 +45,26 @@ impl World {
         self.check_limit(is_valid && is_full, error.as_ref());
     }
 
-    fn any_produce(&mut self) -> Produce {
-        let (count, records) = self.any_records();
-        let mut produce =
-            Produce { acks: Acks::All, timeout: TIMEOUT, count, stamp: self.any_stamp(), records };
-        if self.random.chance(1, 4) {
+    fn random_produce(&mut self) -> Produce {
+        let (count, records) = self.random_records();
+        let mut produce = Produce {
+            acks: Acks::All,
+            timeout: TIMEOUT,
+            count,
+            stamp: self.random_producer_sequence(),
+            records,
+        };
+        if self.rng.chance(1, 4) {
             produce.acks = self.pick(&[Acks::None, Acks::Leader]);
         }
-        if self.random.chance(1, 8) {
+        if self.rng.chance(1, 8) {
             produce.records = OpaqueBatch::new(1, count, produce.records).encode();
         }
-        match self.random.below(20) {
+        match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
             1 => produce.records = self.damage(&produce.records),
             2 => {
-                let rest =
-                    &produce.records[8..to_usize(self.random.between(8, to_u64(produce.records.len())))];
+                let rest = &produce.records[8..to_usize(self.rng.between(8, to_u64(produce.records.len())))];
                 produce.records = [&records::checksum(rest).to_le_bytes(), rest].concat().into();
             }
             _ => {}
@@ -71,7 +75,7 @@ impl World {
     /// Validates a batch with the decoders of consumers, which the node does not use.
     fn is_valid(&self, produce: &Produce) -> bool {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
-            Ok(Some(batch)) => self.has_id && batch.count == produce.count,
+            Ok(Some(batch)) => self.has_cluster_id && batch.count == produce.count,
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
                 .is_ok_and(|all| records::encode(&all) == produce.records),
         };
@@ -80,26 +84,26 @@ impl World {
         is_readable && has_valid_size && has_valid_acks
     }
 
-    pub(super) fn any_records(&mut self) -> (u32, Bytes) {
+    pub(super) fn random_records(&mut self) -> (u32, Bytes) {
         let count = self.pick(&[1, 2, 3]);
         let record = |_| Record {
-            key: self.random.chance(1, 2).then(|| Bytes::from("key")),
-            value: Bytes::copy_from_slice(&self.random.draw().to_le_bytes()),
+            key: self.rng.chance(1, 2).then(|| Bytes::from("key")),
+            value: Bytes::copy_from_slice(&self.rng.draw().to_le_bytes()),
         };
         (count, records::encode(&Vec::from_iter((0..count).map(record))))
     }
 
-    pub(super) fn any_stamp(&mut self) -> Option<Stamp> {
-        let producer = ProducerId::new(self.random.below(3));
+    pub(super) fn random_producer_sequence(&mut self) -> Option<Stamp> {
+        let producer = ProducerId::new(self.rng.below(3));
         let next = self.log.sequences.get(&producer).copied().unwrap_or_default();
         let sequence = next.saturating_add_signed(self.pick(&[-2, -1, 0, 0, 0, 1]));
-        self.random.chance(1, 2).then_some(Stamp { producer, sequence })
+        self.rng.chance(1, 2).then_some(Stamp { producer, sequence })
     }
 
     /// Flips one bit, which each decoder must notice.
     pub(super) fn damage(&mut self, sound: &[u8]) -> Bytes {
         let mut bytes = sound.to_vec();
-        bytes[to_usize(self.random.below(to_u64(sound.len())))] ^= 1 << self.random.below(8);
+        bytes[to_usize(self.rng.below(to_u64(sound.len())))] ^= 1 << self.rng.below(8);
         let damaged = Bytes::from(bytes);
         assert_eq!(records::decode(&damaged, 1), Err(RecordsError::Checksum), "damaged records were decoded");
         assert_eq!(OpaqueBatch::decode(&damaged), Err(RecordsError::Checksum), "a damaged batch was decoded");
@@ -108,13 +112,13 @@ impl World {
 
     pub(super) fn consume(&mut self) {
         let consume = Consume {
-            from: self.any_offset(),
+            from: self.random_offset(),
             bytes: self.pick(&[0, 100, u32::MAX]),
             wait: self.pick(&[Duration::ZERO, TIMEOUT, Duration::MAX]),
-            from_anybody: self.random.chance(3, 4),
+            from_anybody: self.rng.chance(3, 4),
         };
         let is_full = self.consumers() + self.reads.len() >= self.settings.waiting_max;
-        let error = self.ask(PartitionRequest::Consume(consume));
+        let error = self.send_request(PartitionRequest::Consume(consume));
         self.check_limit(is_full, error.as_ref());
     }
 
@@ -131,7 +135,7 @@ impl World {
     pub(super) fn flood(&mut self) {
         self.replace_topic();
         self.elect(OWN);
-        let producers = if self.random.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
+        let producers = if self.rng.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
         let stamp = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
         for producer in 0..producers {
             let records = records::encode(&[Record::default()]);
@@ -142,10 +146,14 @@ impl World {
                 stamp: Some(stamp(producer)),
                 records,
             };
-            assert_eq!(self.ask(PartitionRequest::Produce(produce)), None, "a valid batch was rejected");
+            assert_eq!(
+                self.send_request(PartitionRequest::Produce(produce)),
+                None,
+                "a valid batch was rejected"
+            );
             // The request times out, which frees capacity for the next one.
             self.settle();
-            self.pass(1);
+            self.advance_seconds(1);
         }
         for producer in 0..producers {
             let is_recent = producers - producer <= PRODUCERS_MAX;
@@ -159,12 +167,12 @@ impl World {
     }
 
     /// Sends a request, and returns its error if it is rejected at once.
-    fn ask(&mut self, ask: PartitionRequest) -> Option<PartitionRequestError> {
+    fn send_request(&mut self, partition_request: PartitionRequest) -> Option<PartitionRequestError> {
         self.drain();
         self.last_request = self.last_request.next();
-        self.narrate(&(self.last_request, &ask));
-        self.pending.insert(self.last_request, ask.clone());
-        self.replicas.handle_ask(self.now, self.last_request, (self.partition, None), ask);
+        self.narrate(&(self.last_request, &partition_request));
+        self.pending.insert(self.last_request, partition_request.clone());
+        self.replicas.handle_ask(self.now, self.last_request, (self.partition, None), partition_request);
         self.drain()
             .into_iter()
             .find_map(|output| if let Output::Reply { answer, .. } = output { answer.err() } else { None })

@@ -9,12 +9,12 @@ use super::world::World;
 
 impl World {
     /// Records what the leader has committed, which is everything before `end`, and checks that it never changes.
-    pub(super) fn note_committed(&mut self, host: usize, end: u64) {
+    pub(super) fn record_committed(&mut self, host: usize, end: u64) {
         let log = &self.hosts[host].log;
         assert!(end <= log.end(), "what is committed is in the log");
         self.check_fetches(host);
         let leader_epoch = self.hosts[host].replica.as_ref().and_then(Replica::leads);
-        if leader_epoch.is_some_and(|epoch| epoch < self.baseline) {
+        if leader_epoch.is_some_and(|epoch| epoch < self.last_unclean_epoch) {
             return;
         }
         for offset in log.start..end {
@@ -38,12 +38,12 @@ impl World {
             let log = replica.log();
             assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
             for offset in host.log.start..replica.high_watermark().value() {
-                let has = host.log.at(offset);
+                let stored = host.log.at(offset);
                 let committed = self.committed.get(&offset).copied();
-                if has.is_some_and(|record| record.epoch < self.baseline) {
+                if stored.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
                     continue;
                 }
-                assert_eq!(has, committed, "node {} says that offset {offset} is committed", host.node);
+                assert_eq!(stored, committed, "node {} says that offset {offset} is committed", host.node);
             }
         }
     }
@@ -85,8 +85,9 @@ impl World {
         let record = self.record();
         for node in record.in_sync.iter().chain(&record.eligible) {
             let host = &self.hosts[host_of(*node)];
-            let is_meant = self.metadata.node(*node).map(|known| known.token.value()) == Some(host.token);
-            if is_meant {
+            let is_registered_disk =
+                self.metadata.node(*node).map(|known| known.token.value()) == Some(host.token);
+            if is_registered_disk {
                 self.check_candidate(*node);
             }
         }
@@ -113,8 +114,9 @@ impl World {
     /// Checks the log matching property: if two logs have a record of the same epoch at the same offset, they are
     /// equal up to there.
     pub(super) fn check_logs_match(&self) {
-        let later = |place: usize| self.hosts.iter().skip(place + 1);
-        let pairs = self.hosts.iter().enumerate().flat_map(|(place, a)| later(place).map(move |b| (a, b)));
+        let later = |position: usize| self.hosts.iter().skip(position + 1);
+        let pairs =
+            self.hosts.iter().enumerate().flat_map(|(position, a)| later(position).map(move |b| (a, b)));
         for (a, b) in pairs {
             let from = a.log.start.max(b.log.start);
             let until = a.log.end().min(b.log.end());

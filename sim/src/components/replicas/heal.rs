@@ -8,26 +8,26 @@ use rivven_cluster::partition::replica::io::Acks;
 
 use super::marks::Mark;
 use super::step::host_of;
-use super::world::{FACTOR, Packet, World};
+use super::world::{Packet, REPLICATION_FACTOR, World};
 use crate::kit::runtime::choice::below;
 
 /// Number of rounds. In each one, all nodes sync and fetch, and all messages arrive.
 const ROUNDS: u64 = 80;
 /// Round in which a producer sends a record that must be acknowledged.
-const PRODUCED_IN: u64 = 30;
+const PRODUCE_ROUND: u64 = 30;
 
 impl World {
     /// Ends all faults, lets all nodes catch up, and checks the result.
     pub(super) fn heal(&mut self) {
         self.check_logs_match();
-        self.lose_a_node();
-        let loses_late = self.draws.chance(1, 3);
+        self.maybe_lose_node();
+        let loses_late = self.rng.chance(1, 3);
         self.wire.clear();
-        self.is_calm = true;
+        self.is_fault_free = true;
         let mut last = None;
         for round in 0..ROUNDS {
-            self.bring_back_all();
-            if round == PRODUCED_IN
+            self.restart_all();
+            if round == PRODUCE_ROUND
                 && let Some(leader) = self.record().leader
             {
                 self.produce(host_of(leader), Acks::All, 1, Duration::from_secs(3600));
@@ -40,30 +40,30 @@ impl World {
             }
             while !self.wire.is_empty() {
                 let packet = self.wire.remove(0).into_inner();
-                if loses_late && round < PRODUCED_IN {
-                    self.lose_whom(&packet);
+                if loses_late && round < PRODUCE_ROUND {
+                    self.lose_rejoining_replica(&packet);
                 }
                 self.deliver(packet);
             }
-            self.pass_time(Duration::from_millis(100));
+            self.advance_clock(Duration::from_millis(100));
             self.check();
         }
         self.check_logs_match();
-        self.judge(last);
-        self.count();
+        self.check_converged(last);
+        self.count_marks();
     }
 
     /// Crashes a node permanently in one run of three, if it is not needed.
-    fn lose_a_node(&mut self) {
-        let host = below(&mut self.draws, self.hosts.len());
-        if self.draws.chance(1, 3) {
+    fn maybe_lose_node(&mut self) {
+        let host = below(&mut self.rng, self.hosts.len());
+        if self.rng.chance(1, 3) {
             self.lose(host);
         }
     }
 
     /// Crashes the last replica that is to return to the ISR, while the proposal for it is in flight. `heal` calls it
     /// in one run of three.
-    fn lose_whom(&mut self, packet: &Packet) {
+    fn lose_rejoining_replica(&mut self, packet: &Packet) {
         let Packet::Alter(alteration) = packet else { return };
         let record = self.record();
         let is_last = record.in_sync.len() + 1 == record.replicas.len();
@@ -78,15 +78,15 @@ impl World {
         let record = self.record();
         let is_needed = record.in_sync.contains(&node) || record.eligible.contains(&node);
         let min_in_sync = self.history.last().map_or(0, |view| view.min_in_sync);
-        let are_enough = min_in_sync < usize::from(FACTOR);
-        if self.absent.is_none() && !is_needed && are_enough {
+        let can_spare_replica = min_in_sync < usize::from(REPLICATION_FACTOR);
+        if self.absent.is_none() && !is_needed && can_spare_replica {
             self.crash(host);
             self.fence(host, FenceReason::Dead);
             self.absent = Some(host);
         }
     }
 
-    fn bring_back_all(&mut self) {
+    fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
             if self.absent == Some(host) {
                 continue;
@@ -103,12 +103,12 @@ impl World {
         }
     }
 
-    fn judge(&self, last: Option<u64>) {
+    fn check_converged(&self, last: Option<u64>) {
         let record = self.record();
         let Some(leader) = record.leader else {
             let has_no_candidate = record.in_sync.is_empty() && record.eligible.is_empty();
             assert!(has_no_candidate, "no leader, though a replica is eligible: {record:?}");
-            assert!(self.gave_up_copies, "no eligible replica is left: {record:?}");
+            assert!(self.has_discarded_copies, "no eligible replica is left: {record:?}");
             return;
         };
         let absent = self.absent.map(|host| self.hosts[host].node);
@@ -127,15 +127,15 @@ impl World {
             assert_eq!(host.log.end(), first.log.end(), "all have as much in the end");
         }
         for (offset, value) in self.acknowledged.range(first.log.start..) {
-            let has = first.log.at(*offset).map(|record| record.value);
-            assert_eq!(has, Some(*value), "what was acknowledged at {offset} is there in the end");
+            let stored = first.log.at(*offset).map(|record| record.value);
+            assert_eq!(stored, Some(*value), "what was acknowledged at {offset} is there in the end");
         }
         let is_last = |value: u64| self.acknowledged.values().any(|known| *known == value);
         assert!(last.is_none_or(is_last), "what is produced in peace is acknowledged");
-        assert!(self.asked.is_empty(), "every producer is answered in the end");
+        assert!(self.pending_produces.is_empty(), "every producer is answered in the end");
     }
 
-    fn count(&mut self) {
+    fn count_marks(&mut self) {
         for host in &self.hosts {
             let stats = host.stats();
             self.marks.add(Mark::Cut, stats.cut);

@@ -28,7 +28,7 @@ impl fmt::Debug for Record {
 }
 
 /// Size of a record in a batch, in bytes.
-const RECORD: usize = 8;
+const RECORD_BYTES: usize = 8;
 
 /// The log of a replica, as its disk stores it.
 #[derive(Clone, Debug, Default, Hash)]
@@ -43,8 +43,8 @@ impl Log {
     }
 
     pub(super) fn at(&self, offset: u64) -> Option<Record> {
-        let place = to_usize(offset.checked_sub(self.start)?);
-        self.records.get(place).copied()
+        let position = to_usize(offset.checked_sub(self.start)?);
+        self.records.get(position).copied()
     }
 
     pub(super) fn append(&mut self, batch: &Batch) {
@@ -60,16 +60,16 @@ impl Log {
     }
 
     pub(super) fn trim(&mut self, start: u64) {
-        let gone = start.saturating_sub(self.start);
-        self.records.drain(..to_usize(gone));
+        let trimmed = start.saturating_sub(self.start);
+        self.records.drain(..to_usize(trimmed));
         self.start = start;
     }
 
-    /// Returns up to `most` records from `at` on, in batches of one epoch each.
-    pub(super) fn read(&self, at: u64, most: usize) -> Vec<Batch> {
+    /// Returns up to `records_max` records from `at` on, in batches of one epoch each.
+    pub(super) fn read(&self, at: u64, records_max: usize) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let from = to_usize(at - self.start);
-        for (record, offset) in self.records.iter().skip(from).take(most).zip(at..) {
+        for (record, offset) in self.records.iter().skip(from).take(records_max).zip(at..) {
             let bytes = record.value.to_le_bytes();
             match batches.last_mut() {
                 Some(batch) if batch.epoch == record.epoch => {
@@ -100,7 +100,7 @@ impl Log {
 
 /// Returns the values of the records in a batch.
 fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
-    let (values, _) = records.as_chunks::<RECORD>();
+    let (values, _) = records.as_chunks::<RECORD_BYTES>();
     values.iter().copied().map(u64::from_le_bytes)
 }
 
@@ -124,7 +124,7 @@ pub(super) struct Host {
     /// Session of the process, if it has registered.
     pub(super) session: Option<NodeEpoch>,
     /// Index of the metadata view that the node has applied.
-    pub(super) seen: usize,
+    pub(super) applied_view: usize,
     pub(super) replica: Option<Replica>,
     /// Log as the process sees it.
     pub(super) log: Log,
@@ -155,7 +155,7 @@ impl Host {
             boot: 1,
             is_up: true,
             session: None,
-            seen: 0,
+            applied_view: 0,
             replica: None,
             log: Log::default(),
             synced: Log::default(),

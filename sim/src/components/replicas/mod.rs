@@ -47,8 +47,8 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
     play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, steps, false)
 }
 
-fn play_from(draws: Stream, seed: u64, steps: u64, narrates: bool) -> Outcome {
-    let mut world = World::new(draws, seed);
+fn play_from(rng: Stream, seed: u64, steps: u64, narrates: bool) -> Outcome {
+    let mut world = World::new(rng, seed);
     world.narrates = narrates;
     let mut played = 0;
     let run = caught(|| {

@@ -78,63 +78,63 @@ pub enum Event {
 #[derive(Clone)]
 pub struct Small {
     world: World,
-    left: Budget,
+    remaining: Budget,
 }
 
 impl Small {
     /// Creates three replicas of an empty partition. All are in sync, and two have to be.
     #[must_use]
     pub fn new(budget: Budget) -> Small {
-        Small { world: World::small(), left: budget }
+        Small { world: World::small(), remaining: budget }
     }
 
-    fn of_host(&self, host: usize, into: &mut Vec<Event>) {
+    fn add_host_events(&self, host: usize, events: &mut Vec<Event>) {
         let world = &self.world;
-        let left = &self.left;
+        let remaining = &self.remaining;
         let node = &world.hosts[host];
         let last = world.history.len() - 1;
-        if node.is_up && node.session.is_some() && node.seen < last {
-            into.push(Event::Hear(host, last));
-            if node.seen + 1 < last {
-                into.push(Event::Hear(host, node.seen + 1));
+        if node.is_up && node.session.is_some() && node.applied_view < last {
+            events.push(Event::Hear(host, last));
+            if node.applied_view + 1 < last {
+                events.push(Event::Hear(host, node.applied_view + 1));
             }
         }
         if let Some(replica) = &node.replica {
-            let asks = world.wire.iter().any(|packet| match &**packet {
+            let has_fetch_in_flight = world.wire.iter().any(|packet| match &**packet {
                 Packet::Fetch { from: follower, .. } | Packet::Fetched { to: follower, .. } => {
                     *follower == host
                 }
                 Packet::Alter(_) | Packet::Refused { .. } => false,
             });
-            if !asks && replica.fetch().is_some() {
-                into.push(Event::Fetch(host));
+            if !has_fetch_in_flight && replica.fetch().is_some() {
+                events.push(Event::Fetch(host));
             }
             if node.is_dirty || node.syncing.is_some() {
-                into.push(Event::Sync(host));
+                events.push(Event::Sync(host));
             }
-            if left.records > 0 && replica.leads().is_some() {
-                into.push(Event::Produce(host));
+            if remaining.records > 0 && replica.leads().is_some() {
+                events.push(Event::Produce(host));
             }
         }
-        if node.is_up && left.crashes > 0 {
-            into.push(Event::Crash(host, false));
+        if node.is_up && remaining.crashes > 0 {
+            events.push(Event::Crash(host, false));
             if node.syncing.is_some() {
-                into.push(Event::Crash(host, true));
+                events.push(Event::Crash(host, true));
             }
         }
-        if !node.is_up && left.disks > 0 {
-            into.push(Event::LoseDisk(host));
+        if !node.is_up && remaining.disks > 0 {
+            events.push(Event::LoseDisk(host));
         }
         if node.session.is_none() {
-            into.push(Event::Return(host));
+            events.push(Event::Return(host));
         }
         let Some(record) = world.metadata.node(node.node) else { return };
         let is_fenced = record.state == NodeState::Fenced;
-        if !is_fenced && left.fences > 0 {
-            into.push(Event::Fence(host));
+        if !is_fenced && remaining.fences > 0 {
+            events.push(Event::Fence(host));
         }
         if is_fenced && node.session == Some(record.epoch) {
-            into.push(Event::Unfence(host));
+            events.push(Event::Unfence(host));
         }
     }
 }
@@ -144,20 +144,20 @@ impl SmallWorld for Small {
 
     fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
-        if self.left.lags > 0 {
+        if self.remaining.lags > 0 {
             events.push(Event::Lag);
         }
         let record = self.world.record();
-        if self.left.elections > 0 {
+        if self.remaining.elections > 0 {
             let others = record.in_sync.iter().filter(|node| record.leader != Some(**node));
             events.extend(others.map(|node| Event::Elect(*node)));
         }
         for host in 0..self.world.hosts.len() {
-            self.of_host(host, &mut events);
+            self.add_host_events(host, &mut events);
         }
         for packet in self.world.wire.iter().map(Shared::fingerprint) {
             events.push(Event::Deliver(packet));
-            if self.left.repeats > 0 {
+            if self.remaining.repeats > 0 {
                 events.push(Event::Repeat(packet));
             }
         }
@@ -166,45 +166,45 @@ impl SmallWorld for Small {
 
     fn happen(&mut self, event: &Event) {
         let world = &mut self.world;
-        let left = &mut self.left;
+        let remaining = &mut self.remaining;
         match *event {
             Event::Produce(host) => {
-                left.records -= 1;
+                remaining.records -= 1;
                 world.produce(host, Acks::All, 1, Duration::from_secs(3600));
             }
             Event::Fetch(host) => world.fetch(host),
             Event::Deliver(packet) | Event::Repeat(packet) => {
-                let place = world.wire.iter().position(|other| other.fingerprint() == packet);
-                let packet = world.wire.swap_remove(place.expect("it is on its way"));
+                let position = world.wire.iter().position(|other| other.fingerprint() == packet);
+                let packet = world.wire.swap_remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
-                    left.repeats -= 1;
+                    remaining.repeats -= 1;
                     world.wire.push(packet.clone());
                 }
                 world.deliver(packet.into_inner());
             }
             Event::Sync(host) => world.sync(host),
             Event::Hear(host, view) => world.observe(host, view),
-            Event::Crash(host, keeps_more) => {
-                left.crashes -= 1;
-                world.crash_keeping(host, keeps_more);
+            Event::Crash(host, completes_sync) => {
+                remaining.crashes -= 1;
+                world.crash_with(host, completes_sync);
             }
             Event::LoseDisk(host) => {
-                left.disks -= 1;
-                world.lose_disk_but(host, 0);
+                remaining.disks -= 1;
+                world.replace_disk(host, 0);
             }
             Event::Return(host) => world.start_and_register(host),
             Event::Fence(host) => {
-                left.fences -= 1;
+                remaining.fences -= 1;
                 world.fence(host, FenceReason::Dead);
             }
             Event::Unfence(host) => world.unfence(host),
             Event::Elect(node) => {
-                left.elections -= 1;
+                remaining.elections -= 1;
                 world.elect(Election::Designated(node));
             }
             Event::Lag => {
-                left.lags -= 1;
-                world.pass_time(SETTINGS.lag_max);
+                remaining.lags -= 1;
+                world.advance_clock(SETTINGS.lag_max);
             }
         }
         world.check();
@@ -214,11 +214,11 @@ impl SmallWorld for Small {
     fn fingerprint(&self) -> u64 {
         let world = &self.world;
         let mut state = Fingerprint::default();
-        (self.left, world.now, world.record()).hash(&mut state);
+        (self.remaining, world.now, world.record()).hash(&mut state);
         for host in &world.hosts {
             host.hash(&mut state);
             if host.session.is_some() {
-                world.history[host.seen..].hash(&mut state);
+                world.history[host.applied_view..].hash(&mut state);
             }
             let record = world.metadata.node(host.node);
             record.map(|record| (record.epoch, record.state)).hash(&mut state);
@@ -227,7 +227,7 @@ impl SmallWorld for Small {
         let mut wire: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
         wire.sort_unstable();
         (wire, &world.committed, &world.leaders).hash(&mut state);
-        for (request, produce) in &world.asked {
+        for (request, produce) in &world.pending_produces {
             (request, produce.host, &produce.values).hash(&mut state);
         }
         state.finish()

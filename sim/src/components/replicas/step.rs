@@ -12,7 +12,7 @@ use rivven_cluster::time::WallSeconds;
 
 use super::host::PendingSync;
 use super::marks::Mark;
-use super::world::{FACTOR, Packet, PendingProduce, World};
+use super::world::{Packet, PendingProduce, REPLICATION_FACTOR, World};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum length of a log. In short logs, more events concern the same records.
@@ -25,24 +25,24 @@ const DUPLICATES_MAX: usize = 12;
 impl World {
     /// Applies one random event.
     pub(super) fn step(&mut self) {
-        let host = below(&mut self.draws, self.hosts.len());
-        match self.draws.below(100) {
+        let host = below(&mut self.rng, self.hosts.len());
+        match self.rng.below(100) {
             0..=10 if self.elects_uncleanly && self.record().leader.is_none() => self.elect_uncleanly(host),
             0..=10 => self.produce_somewhere(host),
             11..=34 => self.fetch(host),
             35..=64 => self.deliver_one(),
             65..=76 => self.sync(host),
-            77..=86 => self.hear(host),
-            87 if let Some(nominee) = self.nominee() => self.replace_process(nominee),
+            77..=86 => self.apply_metadata(host),
+            87 if let Some(isr_candidate) = self.isr_candidate() => self.replace_process(isr_candidate),
             87..=89 => {
-                let millis = self.draws.below(400);
-                self.pass_time(Duration::from_millis(millis));
+                let millis = self.rng.below(400);
+                self.advance_clock(Duration::from_millis(millis));
             }
             90 if !self.spares(host) => self.fence(host, FenceReason::Dead),
             91 | 92 => self.unfence(host),
             93 if !self.spares(host) => self.fail(host),
-            94 | 95 => self.come_back(host),
-            96 if !self.is_steady || self.draws.chance(1, 10) => self.elect_another(),
+            94 | 95 => self.start_or_register(host),
+            96 if !self.spares_leader || self.rng.chance(1, 10) => self.elect_another(),
             97 => self.move_partition(),
             98 if !self.spares(host) => self.configure(host),
             99 => self.trim(host),
@@ -54,44 +54,44 @@ impl World {
     /// happens in one epoch.
     fn spares(&mut self, host: usize) -> bool {
         let is_leader = self.record().leader == Some(self.hosts[host].node);
-        self.is_steady && (is_leader || self.record().leader.is_none()) && self.draws.chance(9, 10)
+        self.spares_leader && (is_leader || self.record().leader.is_none()) && self.rng.chance(9, 10)
     }
 
     /// Sends records to the leader in four of five cases, and otherwise to any host.
     fn produce_somewhere(&mut self, host: usize) {
-        let knows_leader = self.draws.chance(4, 5);
+        let knows_leader = self.rng.chance(4, 5);
         let host = match self.record().leader {
             Some(leader) if knows_leader => host_of(leader),
             _ => host,
         };
         if self.hosts[host].log.records.len() < to_usize(LOG_MAX) {
-            let acks = match self.draws.below(10) {
+            let acks = match self.rng.below(10) {
                 0 => Acks::None,
                 1 | 2 => Acks::Leader,
                 _ => Acks::All,
             };
-            let count = self.draws.between(1, 3);
-            let patience = Duration::from_millis(self.draws.between(100, 3000));
-            self.produce(host, acks, count, patience);
+            let count = self.rng.between(1, 3);
+            let timeout = Duration::from_millis(self.rng.between(100, 3000));
+            self.produce(host, acks, count, timeout);
         }
     }
 
     /// Sends records from a producer to a node.
-    pub(super) fn produce(&mut self, host: usize, acks: Acks, count: u64, patience: Duration) {
+    pub(super) fn produce(&mut self, host: usize, acks: Acks, count: u64, timeout: Duration) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let values: Vec<u64> = (self.last_value + 1..=self.last_value + count).collect();
         self.last_value += count;
         let request = RequestId::new(self.last_value);
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
-        let until = self.now + patience;
+        let until = self.now + timeout;
         let count = u32::try_from(count).expect("a few");
         let stamp = None;
         let time = WallSeconds::default();
         replica.produce(Produce { request, acks, until, count, stamp, time, records });
         if acks != Acks::None {
-            self.asked.insert(request, PendingProduce { host, acks, values });
+            self.pending_produces.insert(request, PendingProduce { host, acks, values });
         }
-        self.settle(host);
+        self.drain(host);
     }
 
     /// Sends a fetch from a follower to its leader.
@@ -106,7 +106,7 @@ impl World {
     /// Delivers a random message. In one of five cases the message also stays in flight and arrives again, and one in
     /// twenty is lost. Some messages are also copied, and the copy arrives much later.
     fn deliver_one(&mut self) {
-        if self.draws.chance(1, 20)
+        if self.rng.chance(1, 20)
             && let Some(packet) = self.pick_duplicate()
         {
             self.deliver(packet);
@@ -115,22 +115,23 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let place = below(&mut self.draws, self.wire.len());
-        let comes_again = self.draws.chance(1, 5);
-        let packet = if comes_again { self.wire[place].clone() } else { self.wire.swap_remove(place) };
+        let position = below(&mut self.rng, self.wire.len());
+        let is_duplicated = self.rng.chance(1, 5);
+        let packet =
+            if is_duplicated { self.wire[position].clone() } else { self.wire.swap_remove(position) };
         let packet = packet.into_inner();
-        if self.draws.chance(1, 10) {
+        if self.rng.chance(1, 10) {
             if self.duplicates.len() == DUPLICATES_MAX {
                 self.pick_duplicate();
             }
             self.duplicates.push(packet.clone());
         }
-        if !self.draws.chance(1, 20) {
+        if !self.rng.chance(1, 20) {
             self.deliver(packet);
         }
         while self.wire.len() > WIRE_MAX {
-            let place = below(&mut self.draws, self.wire.len());
-            self.wire.swap_remove(place);
+            let position = below(&mut self.rng, self.wire.len());
+            self.wire.swap_remove(position);
         }
     }
 
@@ -138,8 +139,8 @@ impl World {
         if self.duplicates.is_empty() {
             return None;
         }
-        let place = below(&mut self.draws, self.duplicates.len());
-        Some(self.duplicates.swap_remove(place))
+        let position = below(&mut self.rng, self.duplicates.len());
+        Some(self.duplicates.swap_remove(position))
     }
 
     pub(super) fn deliver(&mut self, packet: Packet) {
@@ -147,23 +148,24 @@ impl World {
         self.narrate(|| format!("  arrives: {packet:?}"));
         match packet {
             Packet::Fetch { from, to, fetch } => {
-                let asker = self.hosts[from].node;
-                let most = if self.is_calm { 3 } else { to_usize(self.draws.below(4)) };
+                let follower = self.hosts[from].node;
+                let records_max = if self.is_fault_free { 3 } else { to_usize(self.rng.below(4)) };
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
-                let fetched = replica.serve(now, asker, fetch);
+                let fetched = replica.serve(now, follower, fetch);
                 let is_refused = matches!(fetched.answer, Answer::Refused(_));
                 assert!(
                     is_refused || replica.leads() == Some(fetch.leader_epoch),
                     "a fetch of another epoch is answered"
                 );
                 if !is_refused {
-                    host.fetches.insert(asker, fetch.leader_epoch);
+                    host.fetches.insert(follower, fetch.leader_epoch);
                 }
                 let has_records = matches!(fetched.answer, Answer::Matches { .. });
-                let records = if has_records { host.log.read(fetch.at.value(), most) } else { Vec::new() };
+                let records =
+                    if has_records { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
                 self.send(Packet::Fetched { to: from, fetched, records });
-                self.settle(to);
+                self.drain(to);
             }
             Packet::Fetched { to, fetched, records } => {
                 let host = &mut *self.hosts[to];
@@ -175,7 +177,7 @@ impl World {
                 };
                 let is_used = replica.fetched(&fetched, records);
                 assert!(!(is_used && is_stale), "a response for another log is used");
-                self.settle(to);
+                self.drain(to);
             }
             Packet::Alter(alteration) => {
                 let leader_epoch = alteration.leader_epoch;
@@ -188,7 +190,7 @@ impl World {
             Packet::Refused { to, leader_epoch, epoch, refusal } => {
                 let Some(replica) = &mut self.hosts[to].replica else { return };
                 replica.refused(now, leader_epoch, epoch, &refusal);
-                self.settle(to);
+                self.drain(to);
             }
         }
     }
@@ -214,23 +216,23 @@ impl World {
             }
             None => {}
         }
-        self.settle(host);
+        self.drain(host);
     }
 
     /// Lets a node apply newer metadata, perhaps with some changes skipped.
-    fn hear(&mut self, host: usize) {
-        let news = self.history.len() - 1 - self.hosts[host].seen;
-        if news == 0 || self.hosts[host].session.is_none() {
+    fn apply_metadata(&mut self, host: usize) {
+        let unapplied = self.history.len() - 1 - self.hosts[host].applied_view;
+        if unapplied == 0 || self.hosts[host].session.is_none() {
             return;
         }
-        let more = 1 + below(&mut self.draws, news);
-        self.marks.add(Mark::ViewsSkipped, u64::from(more > 1));
-        let seen = self.hosts[host].seen + more;
+        let skipped_to = 1 + below(&mut self.rng, unapplied);
+        self.marks.add(Mark::ViewsSkipped, u64::from(skipped_to > 1));
+        let seen = self.hosts[host].applied_view + skipped_to;
         self.observe(host, seen);
     }
 
     /// Advances the clock, and handles the timers that are due.
-    pub(super) fn pass_time(&mut self, time: Duration) {
+    pub(super) fn advance_clock(&mut self, time: Duration) {
         let now = self.now + time;
         self.now = now;
         for host in 0..self.hosts.len() {
@@ -238,22 +240,22 @@ impl World {
             if replica.deadline().is_some_and(|due| due <= now) {
                 replica.handle_timeout(now);
                 assert!(replica.deadline().is_none_or(|due| due > now), "a timeout leaves nothing due");
-                self.settle(host);
+                self.drain(host);
             }
         }
     }
 
     fn fail(&mut self, host: usize) {
-        if self.hosts[host].is_up && self.draws.chance(2, 5) {
+        if self.hosts[host].is_up && self.rng.chance(2, 5) {
             self.crash(host);
-            if self.losses_left > 0 && self.draws.chance(4, 5) {
+            if self.losses_left > 0 && self.rng.chance(4, 5) {
                 self.lose_disk(host);
             }
         }
     }
 
     /// Returns a host that a leader wants to put in sync, by a proposal in flight.
-    fn nominee(&self) -> Option<usize> {
+    fn isr_candidate(&self) -> Option<usize> {
         let is_out = |node: &NodeId| !self.record().in_sync.contains(node);
         let proposed = self.wire.iter().find_map(|packet| match &**packet {
             Packet::Alter(alteration) => alteration.in_sync.iter().map(|(node, _)| *node).find(is_out),
@@ -273,7 +275,7 @@ impl World {
     }
 
     /// Starts a node, or registers its process if it already runs.
-    fn come_back(&mut self, host: usize) {
+    fn start_or_register(&mut self, host: usize) {
         if self.hosts[host].is_up {
             self.register(host);
         } else {
@@ -285,7 +287,7 @@ impl World {
     /// Starts a node unless it runs, and registers its process.
     pub(super) fn start_and_register(&mut self, host: usize) {
         if !self.hosts[host].is_up {
-            self.come_back(host);
+            self.start_or_register(host);
         }
         self.register(host);
     }
@@ -296,7 +298,7 @@ impl World {
             record.in_sync.iter().copied().filter(|node| record.leader != Some(*node)).collect();
         let election = match others.as_slice() {
             [] => Election::Preferred,
-            others => Election::Designated(*pick(&mut self.draws, others)),
+            others => Election::Designated(*pick(&mut self.rng, others)),
         };
         self.elect(election);
     }
@@ -305,8 +307,8 @@ impl World {
     fn elect_uncleanly(&mut self, host: usize) {
         if self.elect(Election::Unclean(self.hosts[host].node)) {
             self.marks.add(Mark::ElectedUnclean, 1);
-            self.baseline = self.record().leader_epoch;
-            self.gave_up_copies = true;
+            self.last_unclean_epoch = self.record().leader_epoch;
+            self.has_discarded_copies = true;
             self.committed.clear();
             self.acknowledged.clear();
         }
@@ -316,32 +318,33 @@ impl World {
         let partition = self.partition;
         let epoch = self.record().epoch;
         let moves = self.record().reassignment.is_some();
-        if moves && self.draws.chance(1, 2) {
+        if moves && self.rng.chance(1, 2) {
             let view = self.history.last().expect("the topic is there");
-            let are_few = view.partition.in_sync.len() < view.min_in_sync;
+            let is_below_min_isr = view.partition.in_sync.len() < view.min_in_sync;
             let done = self.commit_metadata(Command::CancelReassignment { partition, epoch });
-            self.gave_up_copies |= are_few && done.is_ok();
+            self.has_discarded_copies |= is_below_min_isr && done.is_ok();
             self.marks.add(Mark::Cancelled, u64::from(done.is_ok()));
             return;
         }
-        if !self.draws.chance(2, 5) {
+        if !self.rng.chance(2, 5) {
             return;
         }
         let mut target: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
-        for place in 0..usize::from(FACTOR) {
-            let other = place + below(&mut self.draws, target.len() - place);
-            target.swap(place, other);
+        for position in 0..usize::from(REPLICATION_FACTOR) {
+            let other = position + below(&mut self.rng, target.len() - position);
+            target.swap(position, other);
         }
-        target.truncate(FACTOR.into());
+        target.truncate(REPLICATION_FACTOR.into());
         let done = self.commit_metadata(Command::StartReassignment { partition, epoch, target });
         self.marks.add(Mark::Reassigned, u64::from(done.is_ok()));
     }
 
     /// Changes the topic's configuration, or announces that a node will shut down.
     fn configure(&mut self, host: usize) {
-        if self.draws.chance(1, 4) {
-            let least = u64::from(self.min_in_sync_least);
-            let min_in_sync = u16::try_from(self.draws.between(least, u64::from(FACTOR) + 1)).expect("a few");
+        if self.rng.chance(1, 4) {
+            let floor = u64::from(self.min_in_sync_floor);
+            let min_in_sync =
+                u16::try_from(self.rng.between(floor, u64::from(REPLICATION_FACTOR) + 1)).expect("a few");
             self.set_min_in_sync(min_in_sync);
             return;
         }
@@ -351,17 +354,17 @@ impl World {
         };
         let epoch = record.epoch;
         let seen = record.changed;
-        if self.draws.chance(1, 3) {
+        if self.rng.chance(1, 3) {
             let _ = self.commit_metadata(Command::BeginShutdown { node, epoch, seen });
         }
     }
 
     fn trim(&mut self, host: usize) {
         let Some(replica) = &self.hosts[host].replica else { return };
-        if self.draws.chance(1, 4) {
+        if self.rng.chance(1, 4) {
             let end = replica.high_watermark().value();
             // A queue is trimmed up to its end.
-            let start = if self.draws.chance(1, 3) { end } else { self.draws.below(end + 1) };
+            let start = if self.rng.chance(1, 3) { end } else { self.rng.below(end + 1) };
             self.trim_to(host, start);
         }
     }
@@ -371,7 +374,7 @@ impl World {
         let start = replica.trim(Offset::new(start)).value();
         let log = &self.hosts[host].log;
         self.deleted.extend((log.start..start).filter_map(|offset| log.at(offset)));
-        self.settle(host);
+        self.drain(host);
     }
 }
 

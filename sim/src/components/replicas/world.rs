@@ -29,7 +29,7 @@ use crate::components::shared::Shared;
 /// Number of nodes.
 pub(super) const NODES: u64 = 5;
 /// Number of nodes that have a replica.
-pub(super) const FACTOR: u16 = 3;
+pub(super) const REPLICATION_FACTOR: u16 = 3;
 /// Short timeouts, so that replicas are often removed from the ISR.
 pub(super) const SETTINGS: Settings =
     Settings { lag_max: Duration::from_millis(600), proposal_timeout: Duration::from_millis(400) };
@@ -53,7 +53,7 @@ pub(super) struct PendingProduce {
 
 #[derive(Clone)]
 pub(super) struct World {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     pub(super) now: Instant,
     /// Metadata; copied only when it changes, since other simulated clusters may share it.
     pub(super) metadata: Rc<Metadata>,
@@ -69,32 +69,32 @@ pub(super) struct World {
     pub(super) committed: SortedMap<u64, Record>,
     /// Leader of each epoch.
     pub(super) leaders: SortedMap<LeaderEpoch, NodeId>,
-    pub(super) asked: SortedMap<RequestId, PendingProduce>,
+    pub(super) pending_produces: SortedMap<RequestId, PendingProduce>,
     /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
     /// discard complete replicas, so fewer disks may be lost than the topic promises.
-    pub(super) gave_up_copies: bool,
+    pub(super) has_discarded_copies: bool,
     /// Records that retention has deleted from any log.
     pub(super) deleted: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
     pub(super) elects_uncleanly: bool,
     /// Leader epoch of the last unclean election. Nothing is promised of what earlier leaders commit.
-    pub(super) baseline: LeaderEpoch,
+    pub(super) last_unclean_epoch: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
     pub(super) acknowledged: SortedMap<u64, u64>,
     /// Number of disks that may still be lost.
     pub(super) losses_left: u64,
     /// Lowest `min_in_sync` that the topic may have: one more than the number of disks that may be lost.
-    pub(super) min_in_sync_least: u16,
+    pub(super) min_in_sync_floor: u16,
     /// Value of the last record that was produced. The values are consecutive.
     pub(super) last_value: u64,
     /// Responses to producers.
     pub(super) answers: Vec<(RequestId, Result<Offset, ProduceError>)>,
     /// Whether faults and elections mostly spare the leader.
-    pub(super) is_steady: bool,
+    pub(super) spares_leader: bool,
     /// Host that does not return when all other faults end.
     pub(super) absent: Option<usize>,
     /// Whether all faults have ended.
-    pub(super) is_calm: bool,
+    pub(super) is_fault_free: bool,
     pub(super) marks: Counts,
     pub(super) trace: u64,
     /// Whether to print what happens.
@@ -102,35 +102,35 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(mut draws: Stream, seed: u64) -> World {
-        let min_in_sync = u16::try_from(draws.between(1, 4)).expect("a few");
-        let losses_left = draws.below(u64::from(min_in_sync));
-        let is_steady = draws.chance(1, 2);
-        let elects_uncleanly = draws.chance(1, 4);
+    pub(super) fn new(mut rng: Stream, seed: u64) -> World {
+        let min_in_sync = u16::try_from(rng.between(1, 4)).expect("a few");
+        let losses_left = rng.below(u64::from(min_in_sync));
+        let spares_leader = rng.chance(1, 2);
+        let elects_uncleanly = rng.chance(1, 4);
         World {
-            is_steady,
+            spares_leader,
             elects_uncleanly,
             trace: seed,
-            ..World::of(NODES, draws, min_in_sync, losses_left)
+            ..World::of(NODES, rng, min_in_sync, losses_left)
         }
     }
 
     /// Creates a cluster in which nothing happens at random. Two replicas must be in sync, and messages carry a few
     /// records each.
     pub(super) fn scripted(narrates: bool) -> World {
-        let draws = Seed::new(0).stream("replicas", 0);
-        World { narrates, is_calm: true, ..World::of(NODES, draws, 2, 1) }
+        let rng = Seed::new(0).stream("replicas", 0);
+        World { narrates, is_fault_free: true, ..World::of(NODES, rng, 2, 1) }
     }
 
     /// Creates the same cluster with no other nodes than the replicas.
     pub(super) fn small() -> World {
-        let draws = Seed::new(0).stream("replicas", 0);
-        World { is_calm: true, ..World::of(FACTOR.into(), draws, 2, 1) }
+        let rng = Seed::new(0).stream("replicas", 0);
+        World { is_fault_free: true, ..World::of(REPLICATION_FACTOR.into(), rng, 2, 1) }
     }
 
-    fn of(nodes: u64, draws: Stream, min_in_sync: u16, losses_left: u64) -> World {
+    fn of(nodes: u64, rng: Stream, min_in_sync: u16, losses_left: u64) -> World {
         let mut world = World {
-            draws,
+            rng,
             now: Instant::ORIGIN,
             metadata: Rc::default(),
             index: LogIndex::new(1),
@@ -141,19 +141,19 @@ impl World {
             duplicates: Vec::new(),
             committed: SortedMap::new(),
             leaders: SortedMap::new(),
-            asked: SortedMap::new(),
-            gave_up_copies: false,
+            pending_produces: SortedMap::new(),
+            has_discarded_copies: false,
             deleted: BTreeSet::new(),
             elects_uncleanly: false,
-            baseline: LeaderEpoch::default(),
+            last_unclean_epoch: LeaderEpoch::default(),
             acknowledged: SortedMap::new(),
             losses_left,
-            min_in_sync_least: u16::try_from(losses_left).expect("a few") + 1,
+            min_in_sync_floor: u16::try_from(losses_left).expect("a few") + 1,
             last_value: 0,
             answers: Vec::new(),
-            is_steady: false,
+            spares_leader: false,
             absent: None,
-            is_calm: false,
+            is_fault_free: false,
             marks: Counts::default(),
             trace: 0,
             narrates: false,
@@ -164,16 +164,16 @@ impl World {
         }
         let spec = TopicSpec {
             name: "replicas".to_owned(),
-            replicas: FACTOR,
+            replicas: REPLICATION_FACTOR,
             min_in_sync,
             recovery: Recovery::Manual,
             retention: Retention::default(),
         };
-        let assignments = vec![(1..=u64::from(FACTOR)).filter_map(NodeId::new).collect()];
+        let assignments = vec![(1..=u64::from(REPLICATION_FACTOR)).filter_map(NodeId::new).collect()];
         let created = world.commit_metadata(Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = created else { panic!("no topic: {created:?}") };
         world.partition.topic = topic;
-        world.note_view();
+        world.record_view();
         for host in 0..world.hosts.len() {
             world.observe(host, 0);
         }
@@ -186,7 +186,7 @@ impl World {
         let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.index, &command);
         self.narrate(|| format!("  ordered: {command:?}: {result:?}"));
         if !deltas.is_empty() {
-            self.note_view();
+            self.record_view();
         }
         result
     }
@@ -208,7 +208,7 @@ impl World {
         self.commit_metadata(command).is_ok()
     }
 
-    fn note_view(&mut self) {
+    fn record_view(&mut self) {
         let nodes: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         let Some(view) = View::of(&self.metadata, self.partition, &nodes) else { return };
         if let Some(before) = self.history.last()
@@ -231,12 +231,12 @@ impl World {
     }
 
     /// Lets a node apply another view of the metadata.
-    pub(super) fn observe(&mut self, host: usize, seen: usize) {
-        let view = View::clone(&self.history[seen]);
+    pub(super) fn observe(&mut self, host: usize, view_index: usize) {
+        let view = View::clone(&self.history[view_index]);
         let now = self.now;
-        self.narrate(|| format!("  node {} sees view {seen}", self.hosts[host].node));
+        self.narrate(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
         let node = &mut *self.hosts[host];
-        node.seen = seen;
+        node.applied_view = view_index;
         let Some(session) = node.session else { return };
         if let Some(replica) = &mut node.replica {
             replica.observe(now, view);
@@ -245,11 +245,11 @@ impl World {
             let replica = Replica::start(own, self.partition, SETTINGS, node.stored(), view, now);
             node.replica = Some(replica);
         }
-        self.settle(host);
+        self.drain(host);
     }
 
     /// Carries out the effects of a node's replica.
-    pub(super) fn settle(&mut self, host: usize) {
+    pub(super) fn drain(&mut self, host: usize) {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
             self.mix(to_u64(host));
             self.narrate(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
@@ -275,8 +275,8 @@ impl World {
                     node.is_dirty = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
-                Effect::Reply { request, result } => self.note_reply(request, result),
-                Effect::Committed(end) => self.note_committed(host, end.value()),
+                Effect::Reply { request, result } => self.check_reply(request, result),
+                Effect::Committed(end) => self.record_committed(host, end.value()),
                 Effect::Removed(_) => {
                     node.replica = None;
                     node.forget();
@@ -285,22 +285,22 @@ impl World {
         }
     }
 
-    fn note_reply(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {
+    fn check_reply(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {
         self.answers.push((request, result));
-        let asked = self.asked.remove(&request).expect("a producer is answered once");
+        let produce = self.pending_produces.remove(&request).expect("a producer is answered once");
         match result {
             Ok(first) => {
-                for (offset, value) in (first.value()..).zip(asked.values) {
+                for (offset, value) in (first.value()..).zip(produce.values) {
                     let committed = self.committed.get(&offset).map(|record| record.value);
-                    let disk = &self.hosts[asked.host].synced;
+                    let disk = &self.hosts[produce.host].synced;
                     let stored = disk.at(offset).map(|record| record.value);
                     assert!(
                         offset < disk.start || stored == Some(value),
                         "what is acknowledged is on the disk"
                     );
-                    let written = self.hosts[asked.host].log.at(offset);
-                    let is_given_up = written.is_some_and(|record| record.epoch < self.baseline);
-                    if asked.acks == Acks::All && !is_given_up {
+                    let written = self.hosts[produce.host].log.at(offset);
+                    let is_given_up = written.is_some_and(|record| record.epoch < self.last_unclean_epoch);
+                    if produce.acks == Acks::All && !is_given_up {
                         assert_eq!(committed, Some(value), "what is acknowledged by all is committed");
                         self.acknowledged.insert(offset, value);
                         self.marks.add(Mark::Acknowledged, 1);
@@ -360,14 +360,14 @@ impl World {
 
     /// Crashes a process. The disk keeps what was synced, and perhaps also the write in progress.
     pub(super) fn crash(&mut self, host: usize) {
-        let keeps_more = self.draws.chance(1, 2);
-        self.crash_keeping(host, keeps_more);
+        let completes_sync = self.rng.chance(1, 2);
+        self.crash_with(host, completes_sync);
     }
 
-    pub(super) fn crash_keeping(&mut self, host: usize, keeps_more: bool) {
+    pub(super) fn crash_with(&mut self, host: usize, completes_sync: bool) {
         let node = &mut *self.hosts[host];
         let in_progress = node.syncing.take();
-        if keeps_more && let Some(sync) = in_progress {
+        if completes_sync && let Some(sync) = in_progress {
             node.synced = sync.log;
             node.checkpoint = sync.high_watermark;
         }
@@ -376,22 +376,22 @@ impl World {
         node.session = None;
         node.replica = None;
         node.is_dirty = false;
-        self.asked.retain(|_, asked| asked.host != host);
+        self.pending_produces.retain(|_, produce| produce.host != host);
         self.marks.add(Mark::Crashed, 1);
         self.narrate(|| format!("  node {} crashes", self.hosts[host].node));
     }
 
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
     pub(super) fn lose_disk(&mut self, host: usize) {
-        let left = self.draws.below(self.hosts[host].log.end() + 1);
+        let end = self.rng.below(self.hosts[host].log.end() + 1);
         self.losses_left -= 1;
-        self.lose_disk_but(host, left);
+        self.replace_disk(host, end);
     }
 
-    pub(super) fn lose_disk_but(&mut self, host: usize, left: u64) {
+    pub(super) fn replace_disk(&mut self, host: usize, end: u64) {
         let node = &mut *self.hosts[host];
-        node.log.truncate(left);
-        if left < node.log.start {
+        node.log.truncate(end);
+        if end < node.log.start {
             node.log.start = 0;
             node.log.records.clear();
         }
@@ -399,7 +399,7 @@ impl World {
         node.checkpoint = 0;
         node.token += 1;
         self.marks.add(Mark::DiskLost, 1);
-        self.narrate(|| format!("  node {} has another disk, with {left} records", self.hosts[host].node));
+        self.narrate(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
     }
 
     pub(super) fn send(&mut self, packet: Packet) {

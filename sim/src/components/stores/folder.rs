@@ -23,7 +23,7 @@ pub(super) struct ProcessFaults {
     /// Number of calls until a sync fails, if one does.
     pub(super) fails_after: Option<u64>,
     pub(super) drops_pages: bool,
-    pub(super) choices: Stream,
+    pub(super) rng: Stream,
 }
 
 /// What all threads of a process share.
@@ -57,13 +57,13 @@ pub(super) struct TurnFile {
 
 impl TurnFolder {
     /// Offers the turn to the other threads before a call. The caller must hold no lock.
-    fn turn(&self, call: &str) {
+    fn yield_turn(&self, call: &str) {
         self.turns.pass();
-        self.note(call);
+        self.count_call(call);
     }
 
     /// Counts a call, and ends the process if it is time.
-    fn note(&self, call: &str) {
+    fn count_call(&self, call: &str) {
         let hash = xxh3_64_with_seed(call.as_bytes(), self.counts.trace.load(Ordering::Relaxed));
         self.counts.trace.store(hash, Ordering::Relaxed);
         if self.narrates {
@@ -73,7 +73,7 @@ impl TurnFolder {
         faults.ends_after = faults.ends_after.saturating_sub(1);
         if faults.ends_after == 0 && !self.has_ended() {
             let cut = faults.cut;
-            self.folder.cut(cut, &mut faults.choices);
+            self.folder.cut(cut, &mut faults.rng);
         }
         if let Some(left) = &mut faults.fails_after {
             *left = left.saturating_sub(1);
@@ -106,39 +106,39 @@ impl Folder for TurnFolder {
     type File = TurnFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.turn("list");
+        self.yield_turn("list");
         self.folder.list()
     }
 
     fn open(&self, name: &str) -> io::Result<TurnFile> {
-        self.turn(&format!("open {name}"));
+        self.yield_turn(&format!("open {name}"));
         Ok(TurnFile { folder: self.clone(), file: self.folder.open(name)? })
     }
 
     fn create(&self, name: &str) -> io::Result<TurnFile> {
-        self.turn(&format!("create {name}"));
+        self.yield_turn(&format!("create {name}"));
         Ok(TurnFile { folder: self.clone(), file: self.folder.create(name)? })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         // The log holds the lock of its spare files.
-        self.note(&format!("rename {from} to {to}"));
+        self.count_call(&format!("rename {from} to {to}"));
         self.folder.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         // As above.
-        self.note(&format!("remove {name}"));
+        self.count_call(&format!("remove {name}"));
         self.folder.remove(name)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.turn("sync the folder");
+        self.yield_turn("sync the folder");
         self.count_failure(self.folder.sync())
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.turn("sync the name of the folder");
+        self.yield_turn("sync the name of the folder");
         self.count_failure(self.folder.sync_name())
     }
 
@@ -178,12 +178,12 @@ impl FileBytes for TurnFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.folder.turn(&format!("write {} bytes at {offset}", bytes.len()));
+        self.folder.yield_turn(&format!("write {} bytes at {offset}", bytes.len()));
         self.file.write(offset, bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.folder.turn("sync a file");
+        self.folder.yield_turn("sync a file");
         self.folder.count_failure(self.file.sync())
     }
 }

@@ -30,11 +30,11 @@ use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
 use crate::kit::runtime::panics::caught;
 
 /// One seed in this many plays redb.
-const ONE_IN: u64 = 8;
+const REDB_ONE_IN: u64 = 8;
 
 /// Runs one seed, and prints what happens if `narrates` is set.
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    if seed.is_multiple_of(ONE_IN) {
+    if seed.is_multiple_of(REDB_ONE_IN) {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
         return Outcome { trace: 0, marks: Counts::default(), violation };
     }

@@ -27,7 +27,7 @@ const PROCESSES: u64 = 5;
 /// The disk of a node, and what it must hold.
 pub(super) struct Processes {
     seed: Seed,
-    choices: Stream,
+    rng: Stream,
     disk: SimFolder,
     life: Life,
     /// The batch that the last process had not finished.
@@ -63,7 +63,7 @@ impl Processes {
     pub(super) fn new(seed: Seed, narrates: bool) -> Processes {
         Processes {
             seed,
-            choices: seed.stream("processes", 0),
+            rng: seed.stream("processes", 0),
             disk: SimFolder::default(),
             life: Life::of(seed.stream("operations", 0)),
             in_flight: None,
@@ -91,14 +91,14 @@ impl Processes {
 
     fn start(&mut self, number: u64) -> TurnFolder {
         self.disk.set_disk_faults(DiskFaults::default());
-        let choices = &mut self.choices;
-        let longest = 1 << choices.between(3, 12);
+        let rng = &mut self.rng;
+        let calls_max = 1 << rng.between(3, 12);
         let faults = ProcessFaults {
-            ends_after: choices.between(1, longest + 1),
-            cut: *pick(choices, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
-            fails_after: choices.chance(1, 4).then(|| choices.between(1, 400)),
-            drops_pages: choices.chance(1, 2),
-            choices: self.seed.stream("fate", number),
+            ends_after: rng.between(1, calls_max + 1),
+            cut: *pick(rng, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
+            fails_after: rng.chance(1, 4).then(|| rng.between(1, 400)),
+            drops_pages: rng.chance(1, 2),
+            rng: self.seed.stream("fate", number),
         };
         TurnFolder {
             folder: self.disk.attach(),
@@ -113,12 +113,12 @@ impl Processes {
     fn run_process(&mut self, number: u64, folder: &TurnFolder) -> Result<(), String> {
         let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
         match self.work(number, folder) {
-            Err(ProcessError::Rule(what)) => return Err(format!("process {number}: {what}")),
+            Err(ProcessError::Rule(violation)) => return Err(format!("process {number}: {violation}")),
             Err(ProcessError::Store(error)) if !folder.has_ended() => {
                 if self.counts.failed_syncs.load(Ordering::Relaxed) == failures {
                     return Err(format!("process {number} fails on a sound disk: {error}"));
                 }
-                folder.folder.cut(Cut::Killed, &mut self.choices);
+                folder.folder.cut(Cut::Killed, &mut self.rng);
             }
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
         }
@@ -139,17 +139,17 @@ impl Processes {
         }
         // What the store has read is durable from here on.
         self.disk.settle();
-        self.check_what_is_there(&mut store)?;
+        self.check_recovered_state(&mut store)?;
         let saver = store.detach_saver();
         let mut process = Process { folder: folder.clone(), store, saver, saving: None };
-        let done = self.carry_out_all(&mut process);
+        let done = self.run_operations(&mut process);
         let Process { mut store, saver, saving, .. } = process;
         self.marks.add(Mark::EndedDuringASave, u64::from(done.is_err() && saving.is_some()));
         if done.is_err() {
             self.marks.add(Mark::EndedDuringTheCreationOfAFile, self.counts.jobs.load(Ordering::Relaxed));
             if !folder.has_ended() {
                 // The process halts, and the other threads end with it.
-                folder.folder.cut(Cut::Killed, &mut self.choices);
+                folder.folder.cut(Cut::Killed, &mut self.rng);
             }
         } else {
             store.finish()?;
@@ -159,7 +159,7 @@ impl Processes {
     }
 
     /// Checks the contents at the start of a process.
-    fn check_what_is_there(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
+    fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
         let found = with_batches(store.recover()?, self.disk.attach(), &owner())?;
         let in_flight = self.in_flight.take();
         if found != self.life.durable
@@ -177,18 +177,18 @@ impl Processes {
         Ok(())
     }
 
-    fn carry_out_all(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        for _ in 0..self.choices.between(20, 120) {
+    fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
+        for _ in 0..self.rng.between(20, 120) {
             self.take_saved(process)?;
             match self.life.step() {
                 Step::Save(_) => self.save(process),
                 Step::Write(batch) => self.write(process, batch)?,
             }
-            if self.choices.chance(1, 3) {
+            if self.rng.chance(1, 3) {
                 process.store.tidy()?;
                 self.marks.add(Mark::TidiedDuringASave, u64::from(process.saving.is_some()));
             }
-            if self.choices.chance(1, 8) {
+            if self.rng.chance(1, 8) {
                 self.life.try_records(&mut process.store)?;
             }
         }

@@ -29,9 +29,9 @@ use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
 /// Duration of the faults.
-const FAULTS_LAST: Duration = Duration::from_secs(60);
+const FAULT_DURATION: Duration = Duration::from_secs(60);
 /// Maximum time until all members agree: the longest suspicion, twice, and some periods.
-const PEACE_MAX: Duration = Duration::from_secs(150);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Maximum number of faults that a tape decides.
 const TAPE_FAULTS_MAX: usize = 10;
@@ -41,13 +41,13 @@ const TAPE_FAULTS_MAX: usize = 10;
 pub fn play(seed: u64, narrates: bool) -> Outcome {
     NARRATES.set(narrates);
     let mut trace = 0;
-    let violation = contain(|| match seed % 8 {
-        0 => part(seed, &mut trace),
-        4 => double(seed, &mut trace),
+    let violation = catch_violation(|| match seed % 8 {
+        0 => run_with_partition(seed, &mut trace),
+        4 => run_with_clone(seed, &mut trace),
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
     let mut extra_trace = 0;
-    let violation = violation.or_else(|| contain(|| play_extra(seed, &mut extra_trace)));
+    let violation = violation.or_else(|| catch_violation(|| play_extra(seed, &mut extra_trace)));
     Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
 }
 
@@ -78,16 +78,16 @@ fn play_extra(seed: u64, trace: &mut u64) -> Option<String> {
 pub fn play_tape(tape: &[u8]) -> Outcome {
     let mut trace = 0;
     let (seed, tape) = tape.split_first().map_or((0, tape), |(seed, rest)| (u64::from(*seed), rest));
-    let mut draws = Seed::new(seed).stream("chaos", 0).behind(tape);
-    let violation = contain(|| {
-        let members = draws.between(3, 7);
-        let mut world = start(members, &mut draws, seed);
+    let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
+    let violation = catch_violation(|| {
+        let members = rng.between(3, 7);
+        let mut world = start(members, &mut rng, seed);
         for _ in 0..TAPE_FAULTS_MAX {
-            world.run_for(Duration::from_millis(10 * draws.between(5, 255)));
-            if draws.tape_left() == 0 {
+            world.run_for(Duration::from_millis(10 * rng.between(5, 255)));
+            if rng.tape_left() == 0 {
                 break;
             }
-            happen(&mut world, &mut draws);
+            inject_fault(&mut world, &mut rng);
         }
         trace = world.trace();
         if seed % 16 == 15 { finish(world, &mut trace) } else { false_alarm(&world) }
@@ -96,43 +96,43 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
 }
 
 /// Returns the violation that a run found, or the message of its panic.
-fn contain(play: impl FnOnce() -> Option<String>) -> Option<String> {
+fn catch_violation(play: impl FnOnce() -> Option<String>) -> Option<String> {
     caught(play).unwrap_or_else(Some)
 }
 
-fn run_with_faults(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
-    let members = draws.between(3, 12);
-    let mut world = start(members, &mut draws, seed);
-    while world.now().as_nanos() < u64::try_from(FAULTS_LAST.as_nanos()).expect("a minute") {
-        world.run_for(Duration::from_millis(draws.between(50, 4000)));
-        happen(&mut world, &mut draws);
+fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
+    let members = rng.between(3, 12);
+    let mut world = start(members, &mut rng, seed);
+    while world.now().as_nanos() < u64::try_from(FAULT_DURATION.as_nanos()).expect("a minute") {
+        world.run_for(Duration::from_millis(rng.between(50, 4000)));
+        inject_fault(&mut world, &mut rng);
         *trace = world.trace();
     }
     finish(world, trace)
 }
 
-fn start(members: u64, draws: &mut Stream, seed: u64) -> World {
+fn start(members: u64, rng: &mut Stream, seed: u64) -> World {
     let setting = Setting {
-        is_warm: draws.chance(1, 2),
-        loss_ppm: if draws.chance(1, 2) { draws.below(300_000) } else { 0 },
+        is_warm: rng.chance(1, 2),
+        loss_ppm: if rng.chance(1, 2) { rng.below(300_000) } else { 0 },
         ..Setting::new(to_usize(members), seed)
     };
     let mut world = World::new(setting);
     world.is_checked = true;
-    world.forges_ppm = if draws.chance(1, 4) { 20_000 } else { 0 };
+    world.forges_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
     world.keeps = is_conflict;
     world
 }
 
 /// Ends the faults, and waits until the members agree.
 fn finish(mut world: World, trace: &mut u64) -> Option<String> {
-    make_peace(&mut world);
-    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, agrees);
+    end_faults(&mut world);
+    let elapsed = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, agrees);
     *trace = world.trace();
     if let Some(violation) = false_alarm(&world) {
         return Some(violation);
     }
-    took.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe(&world))
 }
 
 fn false_alarm(world: &World) -> Option<String> {
@@ -144,40 +144,41 @@ fn false_alarm(world: &World) -> Option<String> {
 }
 
 /// Clones the machine of a member that is stopped, and starts both.
-fn double(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("clone", 0);
-    let members = draws.between(2, 12);
-    let loss_ppm = if draws.chance(1, 2) { draws.below(100_000) } else { 0 };
+fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut rng = Seed::new(seed).stream("clone", 0);
+    let members = rng.between(2, 12);
+    let loss_ppm = if rng.chance(1, 2) { rng.below(100_000) } else { 0 };
     let setting = Setting::new(to_usize(members), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
     world.is_checked = true;
     world.keeps = is_conflict;
-    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
-    let original = to_usize(draws.below(members));
-    if draws.chance(1, 2) {
+    world.run_for(Duration::from_millis(rng.between(2000, 4000)));
+    let original = to_usize(rng.below(members));
+    if rng.chance(1, 2) {
         world.tell(original, Input::Leave);
         world.run_for(Duration::from_secs(3));
     }
     world.crash(original);
-    world.run_for(Duration::from_millis(draws.between(0, 20_000)));
+    world.run_for(Duration::from_millis(rng.between(0, 20_000)));
     let copy = world.start_clone(original);
-    world.run_for(Duration::from_millis(draws.between(0, 20_000)));
+    world.run_for(Duration::from_millis(rng.between(0, 20_000)));
     world.restart(original);
-    let told = world.run_until_done(Duration::from_millis(500), PEACE_MAX, |world| !world.told.is_empty());
+    let reported_after =
+        world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, |world| !world.told.is_empty());
     world.run_for(Duration::from_secs(60));
     *trace = world.trace();
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
     let fenced = [original, copy].map(is_fenced);
-    if told.is_none() || fenced == [true, true] {
+    if reported_after.is_none() || fenced == [true, true] {
         return Some(format!(
-            "slots {original} and {copy} have one id; reported after {told:?}, fenced: {fenced:?}"
+            "slots {original} and {copy} have one id; reported after {reported_after:?}, fenced: {fenced:?}"
         ));
     }
     // The operator stops the fenced member, or the copy if none was fenced.
     world.crash(if fenced[0] { original } else { copy });
-    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, is_whole);
+    let elapsed = world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, is_whole);
     *trace = world.trace();
-    took.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe(&world))
 }
 
 /// Checks for a report that an ID is used twice.
@@ -187,40 +188,41 @@ fn is_conflict(event: &Event) -> bool {
 
 /// Partitions some dozens of members into two halves. The partition is shorter than the longest suspicion (35 s among
 /// 30, 43 s among 60), so that it is only a mass suspicion, or longer than any suspicion.
-fn part(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("moment", 0);
-    let members = to_usize(draws.between(30, 60));
+fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut rng = Seed::new(seed).stream("moment", 0);
+    let members = to_usize(rng.between(30, 60));
     let is_long = seed.is_multiple_of(32);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
-    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     world.split(members / 2);
     if is_long {
-        world.run_for(Duration::from_millis(draws.between(70_000, 100_000)));
+        world.run_for(Duration::from_millis(rng.between(70_000, 100_000)));
     }
     world.keeps = is_death;
-    world.run_for(Duration::from_millis(draws.between(4000, 34_000)));
+    world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
-    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, is_whole_without_suspects);
+    let elapsed =
+        world.run_until_done(Duration::from_millis(500), AGREEMENT_TIMEOUT, is_whole_without_suspects);
     *trace = world.trace();
     if let Some(death) = world.told.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
     }
-    took.is_none().then(|| describe(&world))
+    elapsed.is_none().then(|| describe(&world))
 }
 
 /// Applies one random fault or event. The first three members are the seeds, so they neither crash nor leave.
-fn happen(world: &mut World, draws: &mut Stream) {
+fn inject_fault(world: &mut World, rng: &mut Stream) {
     let slots = world.slots();
-    let member = below(draws, slots);
+    let member = below(rng, slots);
     let is_up = world.swim(member).is_some();
-    match draws.below(12) {
+    match rng.below(12) {
         0 if member >= 3 => world.crash(member),
         1 | 2 if !is_up => world.restart(member),
-        3 => world.pause(member, Duration::from_millis(draws.between(100, 20_000))),
+        3 => world.pause(member, Duration::from_millis(rng.between(100, 20_000))),
         4 => {
             for other in 0..slots {
-                let side = if draws.chance(1, 3) { 1 } else { 0 };
+                let side = if rng.chance(1, 3) { 1 } else { 0 };
                 world.set_side(other, side);
             }
         }
@@ -230,8 +232,8 @@ fn happen(world: &mut World, draws: &mut Stream) {
         }
         8 if is_up && member >= 3 => world.tell(member, Input::Leave),
         9 if is_up => {
-            let mut metadata = vec![0; to_usize(draws.below(100))];
-            draws.fill(&mut metadata);
+            let mut metadata = vec![0; to_usize(rng.below(100))];
+            rng.fill(&mut metadata);
             world.tell(member, Input::Describe(metadata));
         }
         10 => {
@@ -244,23 +246,23 @@ fn happen(world: &mut World, draws: &mut Stream) {
             world.tell(member, Input::Leave);
             world.run_for(Duration::from_secs(3));
             world.crash(member);
-            world.restart_behind(member, u32::try_from(draws.below(3600)).expect("an hour"));
+            world.restart_behind(member, u32::try_from(rng.below(3600)).expect("an hour"));
         }
         _ => {}
     }
 }
 
 /// Ends all faults, and stops the members that left or were fenced. Crashed members stay down.
-fn make_peace(world: &mut World) {
+fn end_faults(world: &mut World) {
     world.set_loss_ppm(0);
     world.forges_ppm = 0;
     world.reunite();
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slots() {
-        let is_over = world.swim(slot).is_some_and(|swim| {
+        let has_stopped = world.swim(slot).is_some_and(|swim| {
             matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced | Lifecycle::Leaving)
         });
-        if is_over {
+        if has_stopped {
             world.crash(slot);
         }
     }
@@ -268,46 +270,46 @@ fn make_peace(world: &mut World) {
 
 fn agrees(world: &World) -> bool {
     if !world.has_forged() {
-        return is_whole(world) && world.running().all(|(_, swim)| knows_texts(world, swim));
+        return is_whole(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
     // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.
     world.running().all(|(observer, swim)| {
-        let holds = |slot: usize| swim.member(id_of(slot)).map(|seen| seen.state);
+        let state_of = |slot: usize| swim.member(id_of(slot)).map(|known| known.state);
         let all_known =
-            world.running().all(|(slot, _)| matches!(holds(slot), Some(State::Alive | State::Left)));
-        let live = swim.members().filter(|seen| seen.state.is_live());
-        let none_made_up = live.into_iter().all(|seen| world.swim(slot_of(seen.record.id)).is_some());
-        let keeps_itself = holds(observer) == Some(State::Alive);
-        all_known && none_made_up && keeps_itself && knows_texts(world, swim)
+            world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
+        let live = swim.members().filter(|known| known.state.is_live());
+        let none_made_up = live.into_iter().all(|known| world.swim(slot_of(known.record.id)).is_some());
+        let keeps_itself = state_of(observer) == Some(State::Alive);
+        all_known && none_made_up && keeps_itself && knows_metadata(world, swim)
     })
 }
 
 /// Checks that a member knows the current metadata of all live members.
-fn knows_texts(world: &World, swim: &Swim) -> bool {
-    swim.members().filter(|seen| seen.state.is_live()).all(|seen| {
-        let id = seen.record.id;
+fn knows_metadata(world: &World, swim: &Swim) -> bool {
+    swim.members().filter(|known| known.state.is_live()).all(|known| {
+        let id = known.record.id;
         let owner = world.swim(slot_of(id));
         owner.is_none_or(|owner| owner.metadata(id) == swim.metadata(id))
     })
 }
 
 fn describe(world: &World) -> String {
-    let seen = |(slot, swim): (usize, &Swim)| {
+    let known = |(slot, swim): (usize, &Swim)| {
         let others: Vec<String> = swim
             .members()
-            .map(|seen| {
-                let id = seen.record.id;
-                let epoch = seen.record.epoch.incarnation();
+            .map(|known| {
+                let id = known.record.id;
+                let epoch = known.record.epoch.incarnation();
                 format!(
                     "{id}:{:?}@{epoch} for {} s, {} bytes",
-                    seen.state,
-                    seen.since,
+                    known.state,
+                    known.since,
                     swim.metadata(id).len()
                 )
             })
             .collect();
         format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), others.join(", "))
     };
-    let all: Vec<String> = world.running().map(seen).collect();
-    format!("no agreement within {PEACE_MAX:?}:\n  {}", all.join("\n  "))
+    let all: Vec<String> = world.running().map(known).collect();
+    format!("no agreement within {AGREEMENT_TIMEOUT:?}:\n  {}", all.join("\n  "))
 }

@@ -20,8 +20,8 @@ const MERGE_MAX: Duration = Duration::from_secs(90);
 /// Maximum time until all members have all metadata after the last change.
 const FETCH_MAX: Duration = Duration::from_secs(6);
 
-fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
-    to_usize(draws.between(to_u64(low), to_u64(high)))
+fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
+    to_usize(rng.between(to_u64(low), to_u64(high)))
 }
 
 /// Starts two or three groups that cannot reach each other, with one DNS name as their seed. They must merge.
@@ -29,62 +29,64 @@ fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
 /// The name may have addresses of the other family too, may list the other groups only later, and may be one of several
 /// seeds.
 pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("start apart", 0);
-    let groups = between(&mut draws, 2, 3);
-    let size = between(&mut draws, 2, 6);
+    let mut rng = Seed::new(seed).stream("start apart", 0);
+    let groups = between(&mut rng, 2, 3);
+    let size = between(&mut rng, 2, 6);
     let members = groups * size;
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
     // The further seeds are the addresses of hosts that do not exist, and rarely that of the first member.
-    let further_count = [0, 0, 1, 2, 2, 3][between(&mut draws, 0, 5)];
+    let further_count = [0, 0, 1, 2, 2, 3][between(&mut rng, 0, 5)];
     let further = [99, 98, 0].into_iter().take(further_count);
     seeds.extend(further.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
     let undialable =
-        (0..draws.below(2) * 10).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
-    let listing = |slots: core::ops::Range<usize>| undialable.clone().chain(slots.map(address_of)).collect();
+        (0..rng.below(2) * 10).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
+    let addresses_of =
+        |slots: core::ops::Range<usize>| undialable.clone().chain(slots.map(address_of)).collect();
     let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(members, seed) });
     world.is_checked = true;
-    let is_listed_late = draws.chance(1, 2);
+    let is_listed_late = rng.chance(1, 2);
     for slot in 0..members {
         let group = slot / size;
         world.set_side(slot, u8::try_from(group).expect("a few"));
         let listed = if is_listed_late { group * size..(group + 1) * size } else { 0..members };
-        world.set_addresses(slot, &name, listing(listed));
+        world.set_addresses(slot, &name, addresses_of(listed));
     }
-    world.run_for(Duration::from_secs(draws.between(10, 60)));
+    world.run_for(Duration::from_secs(rng.between(10, 60)));
     for slot in 0..members {
         world.set_side(slot, 0);
-        world.set_addresses(slot, &name, listing(0..members));
+        world.set_addresses(slot, &name, addresses_of(0..members));
     }
-    let took = world.run_until_done(STEP, MERGE_MAX, is_whole);
+    let elapsed = world.run_until_done(STEP, MERGE_MAX, is_whole);
     *trace = world.trace();
-    took.is_none()
+    elapsed
+        .is_none()
         .then(|| format!("{groups} groups of {size} behind one name did not merge within {MERGE_MAX:?}"))
 }
 
 /// Crashes at least half of the members at once. All survivors must declare them dead in time, and no other member.
 pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("vanish", 0);
-    let members = between(&mut draws, 8, 40);
-    let most = if draws.chance(1, 2) { 2 } else { members / 2 };
-    let survivors = between(&mut draws, 1, most);
-    let loss_ppm = draws.below(2) * draws.below(50_000);
+    let mut rng = Seed::new(seed).stream("vanish", 0);
+    let members = between(&mut rng, 8, 40);
+    let survivors_max = if rng.chance(1, 2) { 2 } else { members / 2 };
+    let survivors = between(&mut rng, 1, survivors_max);
+    let loss_ppm = rng.below(2) * rng.below(50_000);
     let mut world =
-        World::new(Setting { loss_ppm, zones: between(&mut draws, 1, 3), ..Setting::new(members, seed) });
+        World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(members, seed) });
     world.is_checked = true;
     world.keeps = is_death;
-    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     for slot in survivors..members {
         world.crash(slot);
     }
     let limit = mass_failure_limit(members);
-    let took =
+    let elapsed =
         world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
     *trace = world.trace();
     if let Some(death) = world.deaths(..survivors).next() {
         return Some(format!("{death:?}, but that member runs"));
     }
-    took.is_none().then(|| {
+    elapsed.is_none().then(|| {
         format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}")
     })
 }
@@ -94,31 +96,31 @@ pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
 /// If that lasts less than half of the maximum suspicion timeout, they suspect only the members that they have probed.
 /// If it lasts less than the whole timeout, they declare no member dead.
 pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("cut off", 0);
-    let members = between(&mut draws, 12, 30);
-    let few = between(&mut draws, 1, 2);
+    let mut rng = Seed::new(seed).stream("cut off", 0);
+    let members = between(&mut rng, 12, 30);
+    let isolated = between(&mut rng, 1, 2);
     let mut world = World::new(Setting::new(members, seed));
     world.is_checked = true;
     world.keeps = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
-    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let longest = suspicion_longest(members);
-    let lasts = longest * u32::try_from(draws.between(10, 90)).expect("a percentage") / 100;
-    world.split(few);
-    world.run_for(lasts);
+    let duration = longest * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
+    world.split(isolated);
+    world.run_for(duration);
     let failed: u64 =
-        (0..few).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
-    let suspected = world.told.iter().filter(|told| told.member == 0).count();
-    if lasts < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
-        return Some(format!("{suspected} suspects after {failed} failed probes in {lasts:?}"));
+        (0..isolated).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
+    let suspected = world.told.iter().filter(|report| report.member == 0).count();
+    if duration < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
+        return Some(format!("{suspected} suspects after {failed} failed probes in {duration:?}"));
     }
     world.reunite();
     world.run_for(longest);
     *trace = world.trace();
-    if let Some(death) = world.deaths(few..).next() {
-        return Some(format!("{death:?} after {few} of {members} were cut off for {lasts:?}"));
+    if let Some(death) = world.deaths(isolated..).next() {
+        return Some(format!("{death:?} after {isolated} of {members} were cut off for {duration:?}"));
     }
     if !is_whole(&world) {
-        return Some(format!("no agreement {longest:?} after a cut of {lasts:?}"));
+        return Some(format!("no agreement {longest:?} after a cut of {duration:?}"));
     }
     None
 }
@@ -128,20 +130,20 @@ pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
 /// No member may read an empty or an older value after a newer one. All must have the last values soon, and without a
 /// restart no member may have to refute a claim.
 pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
-    let mut draws = Seed::new(seed).stream("update metadata", 0);
-    let members = between(&mut draws, 10, 16);
+    let mut rng = Seed::new(seed).stream("update metadata", 0);
+    let members = between(&mut rng, 10, 16);
     // With a long latency, an owner changes its metadata while answers are in flight.
-    let latency = (Duration::from_millis(1), Duration::from_millis(draws.between(2, 200)));
+    let latency = (Duration::from_millis(1), Duration::from_millis(rng.between(2, 200)));
     let mut world = World::new(Setting { latency, ..Setting::new(members, seed) });
     world.is_checked = true;
-    let has_restarts = draws.chance(1, 2);
+    let has_restarts = rng.chance(1, 2);
     let mut read = SortedMap::new();
     for round in 1..=12_u8 {
         for slot in 0..world.slots() {
-            let length = [1, 64, 65, 200, 5000][between(&mut draws, 0, 4)];
+            let length = [1, 64, 65, 200, 5000][between(&mut rng, 0, 4)];
             let is_seed = slot < 3;
             let may_restart = has_restarts && !is_seed && round % 4 == 1;
-            if may_restart && draws.chance(1, 8) {
+            if may_restart && rng.chance(1, 8) {
                 world.restart_with(slot, vec![round; length]);
             } else {
                 world.tell(slot, Input::Describe(vec![round; length]));
@@ -150,19 +152,19 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
         if round % 5 == 0 {
             world.join();
         }
-        for _ in 0..draws.between(1, 12) {
+        for _ in 0..rng.between(1, 12) {
             world.run_for(Duration::from_millis(100));
             if let Some(violation) = find_older_value(&world, &mut read) {
                 return Some(violation);
             }
         }
     }
-    let took = world.run_until_done(STEP, FETCH_MAX, has_all_metadata);
+    let elapsed = world.run_until_done(STEP, FETCH_MAX, has_all_metadata);
     *trace = world.trace();
     if !has_restarts && let Some((slot, _)) = world.running().find(|(_, swim)| swim.stats().refutations > 0) {
         return Some(format!("member {slot} was accused because it changed its metadata"));
     }
-    took.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
+    elapsed.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
 }
 
 /// One process's view of the metadata of one member.
@@ -193,7 +195,7 @@ fn find_older_value(world: &World, read: &mut SortedMap<MetadataView, Option<u8>
 fn has_all_metadata(world: &World) -> bool {
     world.running().all(|(_, reader)| {
         world.running().all(|(_, owner)| {
-            let is_alive = reader.member(owner.id()).is_some_and(|seen| seen.state == State::Alive);
+            let is_alive = reader.member(owner.id()).is_some_and(|known| known.state == State::Alive);
             is_alive && reader.metadata(owner.id()) == owner.metadata(owner.id())
         })
     })

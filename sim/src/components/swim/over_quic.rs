@@ -19,13 +19,13 @@ use crate::components::wire::{EVERY_SOCKET, Wire, run_paused};
 use crate::kit::runtime::choice::pick;
 
 /// Time in which the members must agree: the longest suspicion, and some periods.
-const AGREE_WITHIN: Duration = Duration::from_secs(60);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of the misconfigured member. The others are below it.
 const STRANGER: u8 = 6;
 
 struct World {
     wire: Wire,
-    draws: Stream,
+    rng: Stream,
     is_ipv6: bool,
     is_one_host: bool,
     /// The running members, by their numbers.
@@ -42,19 +42,19 @@ struct Member {
 pub(super) fn play(seed: u64) -> u64 {
     let seed = Seed::new(seed);
     run_paused(seed, async {
-        let mut draws = seed.stream("members", 0);
+        let mut rng = seed.stream("members", 0);
         let mut world = World {
             wire: Wire::new(100, Duration::ZERO, Duration::ZERO, seed),
-            is_ipv6: draws.chance(1, 2),
-            is_one_host: draws.chance(1, 2),
-            draws,
+            is_ipv6: rng.chance(1, 2),
+            is_one_host: rng.chance(1, 2),
+            rng,
             members: SortedMap::new(),
         };
         for number in [1, 2, 3] {
             world.change(number).await;
         }
         for _ in 0..5 {
-            let number = *pick(&mut world.draws, &[2, 3, 4, 5]);
+            let number = *pick(&mut world.rng, &[2, 3, 4, 5]);
             world.change(number).await;
         }
         world.misconfigure().await;
@@ -74,7 +74,7 @@ impl World {
         };
         let address = SocketAddr::new(ip, 7000 + u16::from(number));
         // A member with a wildcard asks the operating system about each address that is not a loopback one.
-        let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.draws.chance(1, 2);
+        let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
         let mut seeds = vec![EVERY_SOCKET.to_owned()];
         if has_wildcard && !is_ipv6 {
             // A member with a wildcard also finds itself at this address.
@@ -98,7 +98,7 @@ impl World {
 
     /// Starts a member or does something to it, and waits until all know that.
     async fn change(&mut self, number: u8) {
-        match (self.members.remove(&number), self.draws.below(4)) {
+        match (self.members.remove(&number), self.rng.below(4)) {
             (None, _) => {
                 let config = self.config(number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
@@ -107,7 +107,7 @@ impl World {
             (Some(crashed), 0) => drop(crashed),
             (Some(member), 1) => member.node.leave().await.expect("a member leaves"),
             (Some(mut member), _) => {
-                let new = vec![number; *pick(&mut self.draws, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
+                let new = vec![number; *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
                 let is_accepted = member.node.set_metadata(new.clone()).await.is_ok();
                 assert_eq!(is_accepted, new.len() <= METADATA_MAX, "metadata of {} bytes", new.len());
                 if is_accepted {
@@ -121,7 +121,10 @@ impl World {
                 sleep(Duration::from_millis(500)).await;
             }
         };
-        assert!(timeout(AGREE_WITHIN, agreement).await.is_ok(), "the members disagree about member {number}");
+        assert!(
+            timeout(AGREEMENT_TIMEOUT, agreement).await.is_ok(),
+            "the members disagree about member {number}"
+        );
     }
 
     async fn agree(&self) -> bool {
@@ -153,7 +156,7 @@ impl World {
         let other_family = self.config(STRANGER, !self.is_ipv6);
         let caller = Caller::Node(node_id(STRANGER.into()));
         let mut expected = None;
-        let mistake = self.draws.below(7);
+        let mistake = self.rng.below(7);
         match mistake {
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
@@ -193,7 +196,7 @@ impl World {
 /// Collects the events of a member for a while.
 async fn events(member: &SwimNode) -> Vec<Event> {
     let mut events = member.events();
-    sleep(AGREE_WITHIN).await;
+    sleep(AGREEMENT_TIMEOUT).await;
     core::iter::from_fn(|| events.try_recv().ok()).collect()
 }
 

@@ -92,7 +92,7 @@ pub enum Event {
 struct Packet {
     from: usize,
     to: usize,
-    what: PacketBody,
+    body: PacketBody,
 }
 
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ enum PacketBody {
 impl Hash for Packet {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.from, self.to).hash(state);
-        match &self.what {
+        match &self.body {
             PacketBody::Datagram(bytes) => (0, bytes).hash(state),
             PacketBody::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
             PacketBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
@@ -121,17 +121,17 @@ struct Slot {
     now: Instant,
     boot: u32,
     /// Highest epoch that the member ever created.
-    minted: Epoch,
+    highest_epoch: Epoch,
     /// Epoch in which the member last left, if it ever did.
     left_at: Option<Epoch>,
 }
 
 impl Hash for Slot {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.boot, self.now, self.minted, self.left_at).hash(state);
+        (self.boot, self.now, self.highest_epoch, self.left_at).hash(state);
         let Some(swim) = &self.swim else { return };
-        let held = table(swim).map(|held| held.map(|(epoch, state)| (epoch, rank(state))));
-        (held, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
+        let known = table(swim).map(|known| known.map(|(epoch, state)| (epoch, rank(state))));
+        (known, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
     }
 }
 
@@ -140,7 +140,7 @@ impl Hash for Slot {
 pub struct Small {
     slots: Vec<Shared<Slot>>,
     wire: Vec<Shared<Packet>>,
-    left: Budget,
+    remaining: Budget,
 }
 
 impl Small {
@@ -149,8 +149,8 @@ impl Small {
     pub fn new(budget: Budget) -> Small {
         let slot = |member| {
             let swim = start(member, 1, Instant::ORIGIN);
-            let minted = swim.record().epoch;
-            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, minted, left_at: None }
+            let highest_epoch = swim.record().epoch;
+            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, highest_epoch, left_at: None }
         };
         let mut slots: Vec<Slot> = (0..MEMBERS).map(slot).collect();
         let records: Vec<_> =
@@ -162,14 +162,17 @@ impl Small {
             }
         }
         let timers = budget.timers;
-        let mut small =
-            Small { slots: slots.into_iter().map(Shared::new).collect(), wire: Vec::new(), left: budget };
-        small.left.timers = budget.lost;
+        let mut small = Small {
+            slots: slots.into_iter().map(Shared::new).collect(),
+            wire: Vec::new(),
+            remaining: budget,
+        };
+        small.remaining.timers = budget.lost;
         for _ in 0..budget.lost {
             small.happen(&Event::Timer(0));
             small.wire.clear();
         }
-        small.left.timers = timers;
+        small.remaining.timers = timers;
         small
     }
 
@@ -181,35 +184,35 @@ impl Small {
         act(swim, slot.now);
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
-            let (to, what) = match output {
+            let (to, body) = match output {
                 Output::Datagram { to, bytes } => (slot_at(to.address), PacketBody::Datagram(bytes)),
                 Output::Ask { call, to, question } => {
                     (slot_at(to.address), PacketBody::Question(call, question))
                 }
                 Output::Answer { call, answer } => {
-                    let (asker, call) = asker_of(call);
-                    (asker, PacketBody::Answer(call, answer))
+                    let (requester, call) = split_call_id(call);
+                    (requester, PacketBody::Answer(call, answer))
                 }
                 Output::Resolve(_) | Output::Event(_) => continue,
             };
-            self.wire.push(Shared::new(Packet { from: member, to, what }));
+            self.wire.push(Shared::new(Packet { from: member, to, body }));
         }
         // Sorted, so that the lost messages do not depend on the order in which they were sent.
         self.wire.sort_by_key(Shared::fingerprint);
         self.wire.truncate(WIRE_MAX);
-        slot.minted = slot.minted.max(swim.record().epoch);
+        slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
         let after = table(swim);
-        self.judge(member, &before, &after);
+        self.check_transitions(member, &before, &after);
     }
 
-    fn arrive(&mut self, packet: &Packet) {
-        let Packet { from, to, what } = packet.clone();
+    fn deliver(&mut self, packet: &Packet) {
+        let Packet { from, to, body } = packet.clone();
         let from_id = id_of(from);
         let via = address_of(from);
-        let input = match what {
+        let input = match body {
             PacketBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
             PacketBody::Question(call, question) => {
-                Input::Asked { call: numbered(from, call), from: from_id, question }
+                Input::Asked { call: combine_call_id(from, call), from: from_id, question }
             }
             PacketBody::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
         };
@@ -219,10 +222,10 @@ impl Small {
     /// Checks a change of a member's table. A claim is only replaced by a newer one: a later epoch, or a stronger
     /// state in the same epoch (SWIM §4.2). No member is known with an epoch that it never created, or as left
     /// although it did not leave, or as dead without having been a suspect.
-    fn judge(&self, member: usize, before: &Table, after: &Table) {
-        for (other, (was, is)) in before.iter().zip(after).enumerate() {
-            let Some(old) = was else { continue };
-            let Some(new) = is else { continue };
+    fn check_transitions(&self, member: usize, before: &Table, after: &Table) {
+        for (other, (old, new)) in before.iter().zip(after).enumerate() {
+            let Some(old) = old else { continue };
+            let Some(new) = new else { continue };
             assert!(new >= old, "member {member} held {other} as {old:?}, and holds it as {new:?}");
             let (old_epoch, old_state) = *old;
             let (new_epoch, new_state) = *new;
@@ -234,10 +237,13 @@ impl Small {
                 "member {member}: {other} has come back in the start that it had left in"
             );
         }
-        for (other, held) in after.iter().enumerate() {
-            let Some((epoch, state)) = *held else { continue };
+        for (other, known) in after.iter().enumerate() {
+            let Some((epoch, state)) = *known else { continue };
             let slot = &self.slots[other];
-            assert!(epoch <= slot.minted, "member {member} holds {other} at an epoch that it never had");
+            assert!(
+                epoch <= slot.highest_epoch,
+                "member {member} holds {other} at an epoch that it never had"
+            );
             let has_left = slot.left_at.is_some_and(|at| epoch.generation() <= at.generation());
             assert!(state != State::Left || has_left, "member {member} holds {other} gone");
         }
@@ -253,16 +259,16 @@ impl SmallWorld for Small {
             match &slot.swim {
                 None => events.push(Event::Restart(member)),
                 Some(swim) => {
-                    if self.left.crashes > 0 {
+                    if self.remaining.crashes > 0 {
                         events.push(Event::Crash(member));
                     }
-                    if self.left.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
+                    if self.remaining.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
                         events.push(Event::Leave(member));
                     }
-                    if self.left.words > 0 {
+                    if self.remaining.words > 0 {
                         events.push(Event::Describe(member));
                     }
-                    if self.left.timers > 0 && swim.deadline().is_some() {
+                    if self.remaining.timers > 0 && swim.deadline().is_some() {
                         events.push(Event::Timer(member));
                     }
                 }
@@ -270,7 +276,7 @@ impl SmallWorld for Small {
         }
         for packet in self.wire.iter().map(Shared::fingerprint) {
             events.push(Event::Deliver(packet));
-            if self.left.repeats > 0 {
+            if self.remaining.repeats > 0 {
                 events.push(Event::Repeat(packet));
             }
         }
@@ -280,23 +286,23 @@ impl SmallWorld for Small {
     fn happen(&mut self, event: &Event) {
         match *event {
             Event::Timer(member) => {
-                self.left.timers -= 1;
+                self.remaining.timers -= 1;
                 let slot = &mut *self.slots[member];
                 let due = slot.swim.as_ref().and_then(Machine::deadline);
                 slot.now = slot.now.max(due.expect("a timer is set"));
                 self.step(member, |swim, now| swim.handle_timeout(now));
             }
             Event::Deliver(packet) | Event::Repeat(packet) => {
-                let place = self.wire.iter().position(|other| other.fingerprint() == packet);
-                let packet = self.wire.remove(place.expect("it is on its way"));
+                let position = self.wire.iter().position(|other| other.fingerprint() == packet);
+                let packet = self.wire.remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
-                    self.left.repeats -= 1;
+                    self.remaining.repeats -= 1;
                     self.wire.push(packet.clone());
                 }
-                self.arrive(&packet);
+                self.deliver(&packet);
             }
             Event::Crash(member) => {
-                self.left.crashes -= 1;
+                self.remaining.crashes -= 1;
                 self.slots[member].swim = None;
             }
             Event::Restart(member) => {
@@ -307,17 +313,17 @@ impl SmallWorld for Small {
                 for other in (0..MEMBERS).filter(|other| *other != member) {
                     swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
                 }
-                slot.minted = slot.minted.max(swim.record().epoch);
+                slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
                 slot.swim = Some(swim);
                 self.step(member, |_, _| ());
             }
             Event::Describe(member) => {
-                self.left.words -= 1;
-                let metadata = vec![self.left.words];
+                self.remaining.words -= 1;
+                let metadata = vec![self.remaining.words];
                 self.step(member, |swim, now| swim.handle(now, Input::Describe(metadata)));
             }
             Event::Leave(member) => {
-                self.left.leaves -= 1;
+                self.remaining.leaves -= 1;
                 let slot = &mut *self.slots[member];
                 slot.left_at = slot.swim.as_ref().map(|swim| swim.record().epoch);
                 self.step(member, |swim, now| swim.handle(now, Input::Leave));
@@ -327,7 +333,7 @@ impl SmallWorld for Small {
 
     fn fingerprint(&self) -> u64 {
         let mut state = Fingerprint::default();
-        self.left.hash(&mut state);
+        self.remaining.hash(&mut state);
         for slot in &self.slots {
             slot.hash(&mut state);
         }
@@ -369,11 +375,11 @@ fn slot_at(address: SocketAddr) -> usize {
 }
 
 /// Returns the ID of a request at its receiver, which also contains the requester.
-fn numbered(asker: usize, call: CallId) -> CallId {
-    CallId(call.0 << 8 | id_of(asker).value())
+fn combine_call_id(requester: usize, call: CallId) -> CallId {
+    CallId(call.0 << 8 | id_of(requester).value())
 }
 
-fn asker_of(call: CallId) -> (usize, CallId) {
-    let asker = NodeId::new(call.0 & 0xff).expect("it was put there");
-    (slot_of(asker), CallId(call.0 >> 8))
+fn split_call_id(call: CallId) -> (usize, CallId) {
+    let requester = NodeId::new(call.0 & 0xff).expect("it was put there");
+    (slot_of(requester), CallId(call.0 >> 8))
 }

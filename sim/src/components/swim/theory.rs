@@ -44,17 +44,17 @@ impl Gate {
         }
     }
 
-    fn below(name: &str, most: f64, unit: &str, measured: Option<f64>) -> Gate {
+    fn below(name: &str, limit_value: f64, unit: &str, measured: Option<f64>) -> Gate {
         Gate {
             name: name.to_owned(),
-            expected: format!("at most {most} {unit}"),
+            expected: format!("at most {limit_value} {unit}"),
             measured: measured.map_or_else(|| "never".to_owned(), |value| format!("{value:.3} {unit}")),
-            holds: measured.is_some_and(|value| value <= most),
+            holds: measured.is_some_and(|value| value <= limit_value),
         }
     }
 
-    fn within(name: &str, seconds: f64, took: Option<Duration>) -> Gate {
-        Gate::below(name, seconds, "s", took.map(|took| took.as_secs_f64()))
+    fn within(name: &str, seconds: f64, elapsed: Option<Duration>) -> Gate {
+        Gate::below(name, seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
     }
 }
 
@@ -107,7 +107,8 @@ pub fn is_whole(world: &World) -> bool {
 
 /// Checks that the cluster is whole, and that the tables hold only members that are alive.
 pub(super) fn is_whole_without_suspects(world: &World) -> bool {
-    is_whole(world) && world.running().all(|(_, swim)| swim.members().all(|seen| seen.state == State::Alive))
+    is_whole(world)
+        && world.running().all(|(_, swim)| swim.members().all(|known| known.state == State::Alive))
 }
 
 /// Checks that no running member considers `member` alive or suspect.
@@ -139,8 +140,8 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
         }
         let longest = Duration::from_secs(if members > 5000 { 8 } else { 150 });
         let done = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
-        let took = world.run_until_done(Duration::from_millis(200), longest, done);
-        last.extend(took.map(|took| took.as_secs_f64()));
+        let elapsed = world.run_until_done(Duration::from_millis(200), longest, done);
+        last.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
         for victim in &victims {
             let pings = world.pings_to_crashed.range((*victim, 0)..(*victim + 1, 0)).map(|(_, at)| *at);
             let Some(first) = pings.min() else { continue };
@@ -170,12 +171,12 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
         ),
     ];
     if !last.is_empty() {
-        let half = quantile(&last, 0.5);
-        let most = quantile(&last, 0.99);
+        let p50 = quantile(&last, 0.5);
+        let p99 = quantile(&last, 0.99);
         gates.push(Gate {
             name: "crash known to all, periods p50 / p99".to_owned(),
             expected: "(reported)".to_owned(),
-            measured: format!("{half:.1} / {most:.1}"),
+            measured: format!("{p50:.1} / {p99:.1}"),
             holds: true,
         });
     }
@@ -204,9 +205,9 @@ pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
     }
     let limit = mass_failure_limit(members);
     let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivors);
-    let took = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
+    let elapsed = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
     let name = format!("crash of {} members known to all {survivors} survivors", members - survivors);
-    Gate::within(&name, float(limit.as_secs()), took)
+    Gate::within(&name, float(limit.as_secs()), elapsed)
 }
 
 /// Measures the time until all members know a new description of one member.
@@ -227,13 +228,13 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
             });
             to_u64(known.count()) >= all
         };
-        if let Some(took) = world.run_until_done(TICK, Duration::from_secs(30), knows) {
-            times.push(took.as_secs_f64());
+        if let Some(elapsed) = world.run_until_done(TICK, Duration::from_secs(30), knows) {
+            times.push(elapsed.as_secs_f64());
         }
         world.run_for(Duration::from_secs(5));
     }
-    let most = rumor_rounds(members) * 0.2;
-    Gate::below("news known to 99.99 %, median", most, "s", Some(quantile(&times, 0.5)))
+    let limit = rumor_rounds(members) * 0.2;
+    Gate::below("news known to 99.99 %, median", limit, "s", Some(quantile(&times, 0.5)))
 }
 
 /// Returns the rounds of a rumor with fanout 3, by the logistic law: `x(t) = 1 / (1 + (n+1) e^(-f t / 2))`.
@@ -258,14 +259,14 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     world.keeps = is_death;
     let held_dead = world.running().next().map_or(0, |(_, swim)| members - swim.size());
     let sent = world.datagrams;
-    let most = if members <= 100 {
+    let limit = if members <= 100 {
         5
     } else if members <= 1000 {
         10
     } else {
         30
     };
-    let took = world.run_until_done(TICK, Duration::from_secs(2 * most), is_whole_without_suspects);
+    let elapsed = world.run_until_done(TICK, Duration::from_secs(2 * limit), is_whole_without_suspects);
     world.run_for(Duration::from_secs(5));
     let deaths = world.told.len();
     let name = format!(
@@ -273,7 +274,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
         world.datagrams - sent
     );
     vec![
-        Gate::within(&name, float(most), took),
+        Gate::within(&name, float(limit), elapsed),
         Gate::below(
             &format!("healthy members declared dead in the merge after {cut} s"),
             0.0,
@@ -288,14 +289,14 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
 pub fn join(members: usize, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(members, seed));
     world.run_for(Duration::from_secs(3));
-    let newcomer = world.join();
-    let size = |world: &World| world.swim(newcomer).map_or(0, |swim| swim.size());
-    let knows = world.run_until_done(TICK, Duration::from_secs(60), |world| size(world) > members);
+    let joiner = world.join();
+    let size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
+    let knows_all = world.run_until_done(TICK, Duration::from_secs(60), |world| size(world) > members);
     let whole = world.run_until_done(TICK, Duration::from_secs(60), is_whole);
-    let most = if members <= 1000 { 3.0 } else { 10.0 };
+    let limit = if members <= 1000 { 3.0 } else { 10.0 };
     vec![
-        Gate::within("a newcomer knows all", most, knows),
-        Gate::within("and is known to all", most, knows.zip(whole).map(|(a, b)| a + b)),
+        Gate::within("a newcomer knows all", limit, knows_all),
+        Gate::within("and is known to all", limit, knows_all.zip(whole).map(|(a, b)| a + b)),
     ]
 }
 
@@ -307,9 +308,9 @@ pub fn false_deaths(members: usize, loss_percent: u64, hours: u64, seed: u64) ->
     let seconds = hours * 3600 / to_u64(members);
     world.run_for(Duration::from_secs(seconds));
     let dead = total(&world, |stats| stats.declared_dead);
-    let most = if loss_percent <= 10 { 0.0 } else { 0.05 };
+    let limit = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {hours} h");
-    Gate::below(&name, most, "", Some(float(dead) / float(hours)))
+    Gate::below(&name, limit, "", Some(float(dead) / float(hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
@@ -411,10 +412,10 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     for member in down.into_values().flatten() {
         world.restart(member);
     }
-    let took = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
+    let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
         world.running().all(|(_, swim)| {
-            swim.members().filter(|seen| seen.state == State::Alive).count() == world.running().count()
+            swim.members().filter(|known| known.state == State::Alive).count() == world.running().count()
         })
     });
-    vec![Gate::within("all agree after churn of 5 % a minute", 300.0, took)]
+    vec![Gate::within("all agree after churn of 5 % a minute", 300.0, elapsed)]
 }

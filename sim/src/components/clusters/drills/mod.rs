@@ -12,8 +12,8 @@
 
 mod marks;
 mod operator;
-mod places;
 mod site;
+mod takeover;
 
 use rivven_cluster::rng::Seed;
 

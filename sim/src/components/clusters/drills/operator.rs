@@ -5,8 +5,8 @@ use rivven_cluster::node::{Caller, Lineage, Reply, Request, Storage as _};
 use rivven_cluster::raft::Step;
 
 use super::marks::Mark;
-use super::places::Places;
 use super::site::{HOSTS, Site};
+use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
 use crate::components::clusters::host::{Host, Succession, address};
 
@@ -14,7 +14,7 @@ const STEPS: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
 const CONTACT_MILLIS: u64 = 1000;
 /// Time within which they halt after that.
-const HALTING: u64 = 7000;
+const HALT_MILLIS: u64 = 7000;
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -57,22 +57,22 @@ pub(super) fn operate(site: &mut Site) {
     let actions: Vec<Action> =
         ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
     let mut operator = Operator { site, backups: Vec::new(), last_id: 0 };
-    operator.found();
+    operator.bootstrap();
     for _ in 0..STEPS {
         let action = operator.site.fleet.pick(&actions);
         operator.act(action);
-        let calm = operator.site.fleet.pick(&[0, 1000, 4000, 4000, 8000]);
-        operator.site.pass_millis(calm);
+        let delay_millis = operator.site.fleet.pick(&[0, 1000, 4000, 4000, 8000]);
+        operator.site.run_for_millis(delay_millis);
         operator.site.check_service();
-        if operator.site.places.is_taken {
-            operator.repair();
+        if operator.site.takeover.has_takeover {
+            operator.resume_production();
         }
     }
 }
 
 impl Operator<'_> {
     fn act(&mut self, action: Action) {
-        let member = self.draw_member();
+        let member = self.random_member();
         self.site.fleet.narrate(self.site.members[&member], format_args!("{action:?}"));
         match action {
             Action::BackUp => self.back_up(),
@@ -91,7 +91,7 @@ impl Operator<'_> {
             }
             Action::JoinDrill => self.join_drill(),
             Action::BorrowHost => self.borrow_host(member),
-            Action::Disaster => self.survive(member),
+            Action::Disaster => self.recover_from_disaster(member),
         }
     }
 
@@ -99,7 +99,7 @@ impl Operator<'_> {
         self.site.members.keys().copied().collect()
     }
 
-    fn draw_member(&mut self) -> NodeId {
+    fn random_member(&mut self) -> NodeId {
         let members = self.members();
         self.site.fleet.pick(&members)
     }
@@ -112,7 +112,7 @@ impl Operator<'_> {
         let is_idle = |host: &u64| !site.fleet.links.contains_key(host);
         let retired: Vec<u64> =
             hosts.iter().copied().filter(|host| site.used.contains(host) && is_idle(host)).collect();
-        if !retired.is_empty() && site.fleet.draws.chance(2, 3) {
+        if !retired.is_empty() && site.fleet.rng.chance(2, 3) {
             hosts = retired;
         }
         let host = site.fleet.pick(&hosts);
@@ -121,12 +121,12 @@ impl Operator<'_> {
     }
 
     /// Bootstraps production with all of its members, or with one that the others join.
-    fn found(&mut self) {
+    fn bootstrap(&mut self) {
         let size = self.site.fleet.pick(&[3, 3, 3, 5]);
         self.last_id = self.site.fleet.pick(&[1, size]);
-        let founders: Vec<u64> = (1..=self.last_id).collect();
-        for host in founders.iter().copied() {
-            self.site.start_member(host, self.site.new_node(node_id(host), host, &founders, None));
+        let initial_voters: Vec<u64> = (1..=self.last_id).collect();
+        for host in initial_voters.iter().copied() {
+            self.site.start_member(host, self.site.new_node(node_id(host), host, &initial_voters, None));
         }
         self.site.wait_for("it has a lineage", |site| {
             site.production = site.fleet.node(1).lineage();
@@ -140,7 +140,7 @@ impl Operator<'_> {
     }
 
     fn back_up(&mut self) {
-        let member = self.draw_member();
+        let member = self.random_member();
         self.backups.push(self.site.fleet.hosts[&self.site.members[&member]].clone());
     }
 
@@ -164,14 +164,14 @@ impl Operator<'_> {
             self.site.stop_member(*member);
         }
         let downtime = self.site.fleet.pick(&[0, 1000, 6000]);
-        self.site.pass_millis(downtime);
+        self.site.run_for_millis(downtime);
         for member in members {
-            if downtime > 4000 && self.site.places.has_known_copy(&self.site.fleet, *member) {
+            if downtime > 4000 && self.site.takeover.has_known_copy(&self.site.fleet, *member) {
                 self.site.marks.add(Mark::CopyOutlivedMember, 1);
             }
             self.start(*member, self.site.members[member]);
             let delay = self.site.fleet.pick(&[0, 0, 1000, 5000]);
-            self.site.pass_millis(delay);
+            self.site.run_for_millis(delay);
         }
     }
 
@@ -180,7 +180,7 @@ impl Operator<'_> {
         site.fleet.isolated =
             site.members.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
         let duration = site.fleet.pick(&[2000, 3600, 6000]);
-        site.pass_millis(duration);
+        site.run_for_millis(duration);
         site.fleet.isolated.clear();
     }
 
@@ -188,13 +188,13 @@ impl Operator<'_> {
     fn replace(&mut self, member: NodeId) {
         let host = self.free_host();
         self.join(host);
-        if self.site.places.is_taken {
-            self.repair();
+        if self.site.takeover.has_takeover {
+            self.resume_production();
         }
-        let other = self.draw_member();
+        let other = self.random_member();
         let misses_removal = other != member
-            && self.site.fleet.draws.chance(1, 3)
-            && !self.site.places.would_be_taken(&self.site.fleet, other);
+            && self.site.fleet.rng.chance(1, 3)
+            && !self.site.takeover.has_copy_of(&self.site.fleet, other);
         if misses_removal {
             self.site.stop_member(other);
         }
@@ -217,7 +217,11 @@ impl Operator<'_> {
             let hosts = site.serving_hosts();
             let leaders = site.fleet.processes.leaders();
             if let Some(leader) = leaders.into_iter().find(|it| *it == host || hosts.contains(it)) {
-                site.fleet.ask(leader, Caller::Operator, Request::ChangeMembers(vec![Step::Remove(member)]));
+                site.fleet.send_request(
+                    leader,
+                    Caller::Operator,
+                    Request::ChangeMembers(vec![Step::Remove(member)]),
+                );
             }
             hosts.into_iter().all(|host| is_removed(site, host))
         });
@@ -230,12 +234,12 @@ impl Operator<'_> {
         let fleet = &mut self.site.fleet;
         let mut installed = fleet.pick(&self.backups);
         let succession = fleet.pick(&[Succession::Recover, Succession::Restore]);
-        let is_independent = fleet.draws.chance(1, 3);
+        let is_independent = fleet.rng.chance(1, 3);
         installed.config.address = address(host);
         fleet.begin_generation(&mut installed, succession, is_independent);
         fleet.install(host, installed);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
-        self.site.places.add_rival(lineage, succession == Succession::Recover);
+        self.site.takeover.add_test_system(lineage, succession == Succession::Recover);
         self.site.marks.add(Mark::Independent, is_independent.into());
         self.site.marks.add(Mark::RetiredHost, self.site.used.contains(&host).into());
     }
@@ -264,12 +268,12 @@ impl Operator<'_> {
         self.site.stop_member(member);
         let installed = self.site.fleet.hosts[&host].clone();
         self.drill(host);
-        self.site.pass_millis(HALTING);
+        self.site.run_for_millis(HALT_MILLIS);
         self.site.start_member(host, installed);
     }
 
     /// Stops the test systems, and resumes the members that one of them has halted.
-    fn repair(&mut self) {
+    fn resume_production(&mut self) {
         let site = &mut *self.site;
         for host in site.fleet.running() {
             if !site.members.values().any(|it| *it == host) {
@@ -277,7 +281,7 @@ impl Operator<'_> {
             }
         }
         // The members still count what they have seen, and tell each other.
-        site.pass_millis(HALTING);
+        site.run_for_millis(HALT_MILLIS);
         let mut has_resumed = false;
         for (member, host) in site.members.clone() {
             site.stop_member(member);
@@ -287,32 +291,32 @@ impl Operator<'_> {
             self.start(member, self.site.members[&member]);
         }
         self.site.marks.add(Mark::Displaced, has_resumed.into());
-        self.site.places = Places::default();
+        self.site.takeover = TakeoverModel::default();
         self.site.check_service();
         self.site.marks.add(Mark::ResumedProduction, has_resumed.into());
     }
 
     /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
-    fn survive(&mut self, survivor: NodeId) {
+    fn recover_from_disaster(&mut self, survivor: NodeId) {
         let size = self.site.members.len();
         // Right after a move, a member's host is a new address to the others, where they need not meet or believe anyone.
-        let can_meet = self.site.are_addresses_listed();
+        let can_reconnect = self.site.are_addresses_listed();
         for member in self.members() {
             self.site.stop_member(member);
         }
         let succession =
             self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
         let mut installed = self.site.fleet.hosts[&self.site.members[&survivor]].clone();
-        let has_moved = succession == Succession::Recover && self.site.fleet.draws.chance(1, 2);
+        let has_moved = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
         // A backup can also be restored on the host of another member, and its own node can then return.
-        let displaced = if succession == Succession::Restore { self.draw_member() } else { survivor };
+        let displaced = if succession == Succession::Restore { self.random_member() } else { survivor };
         let host = if has_moved { self.free_host() } else { self.site.members[&displaced] };
         installed.config.address = address(host);
         let mut lost = Vec::new();
         for member in self.members().into_iter().filter(|member| *member != displaced) {
             let mut node = self.site.fleet.hosts[&self.site.members[&member]].clone();
             // Nodes that have all moved cannot find each other.
-            if !has_moved && displaced == survivor && self.site.fleet.draws.chance(1, 3) {
+            if !has_moved && displaced == survivor && self.site.fleet.rng.chance(1, 3) {
                 let elsewhere = self.free_host();
                 node.config.address = address(elsewhere);
                 self.site.members.insert(member, elsewhere);
@@ -324,15 +328,15 @@ impl Operator<'_> {
         for host in site.fleet.running() {
             site.fleet.stop(host);
         }
-        site.pass_millis(1000);
+        site.run_for_millis(1000);
         site.fleet.begin_generation(&mut installed, succession, false);
         let earlier = site.production.take().expect("production has a lineage");
         site.members.clear();
-        site.places = Places::default();
+        site.takeover = TakeoverModel::default();
         site.start_member(host, installed);
         site.production = site.fleet.node(host).lineage();
-        if can_meet {
-            self.bring_back(earlier, lost);
+        if can_reconnect {
+            self.restart_lost_nodes(earlier, lost);
         }
         while self.site.members.len() < size {
             let host = self.free_host();
@@ -343,7 +347,7 @@ impl Operator<'_> {
     }
 
     /// Starts the lost nodes, and checks that they halt. They may be resumed, and must then halt again.
-    fn bring_back(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
+    fn restart_lost_nodes(&mut self, earlier: Lineage, mut lost: Vec<(u64, Host)>) {
         let site = &mut *self.site;
         let restarts = site.fleet.pick(&[1, 2]);
         for restart in 0..restarts {
@@ -353,12 +357,12 @@ impl Operator<'_> {
                 assert_eq!(had_halted, is_resumed, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, node);
             }
-            site.pass_millis(CONTACT_MILLIS);
+            site.run_for_millis(CONTACT_MILLIS);
             let mut requests = Vec::new();
-            for _ in 0..HALTING / 1000 {
+            for _ in 0..HALT_MILLIS / 1000 {
                 requests
                     .extend(site.fleet.hosts_of(earlier).into_iter().map(|host| site.fleet.propose(host)));
-                site.pass_millis(1000);
+                site.run_for_millis(1000);
             }
             let is_done = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
             assert!(

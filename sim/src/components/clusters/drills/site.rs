@@ -9,7 +9,7 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Rules;
 
-use super::places::Places;
+use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
 use crate::components::Counts;
 use crate::components::clusters::fleet::Fleet;
@@ -19,16 +19,16 @@ use crate::components::clusters::journal::Journal;
 /// Hosts are numbered from 1 to this.
 pub(super) const HOSTS: u64 = 10;
 /// Lowest feature level that records a copy in the log.
-const COPIES_RECORDED: u16 = 7;
+const COPIES_RECORDED_LEVEL: u16 = 7;
 /// Interval at which the rule is checked, in milliseconds.
-const INTERVAL: u64 = 200;
+const CHECK_INTERVAL_MILLIS: u64 = 200;
 /// Time in which a sound cluster serves again after a step of its operator, in milliseconds.
-const PATIENCE: u64 = 12_000;
+const RECOVERY_TIMEOUT_MILLIS: u64 = 12_000;
 
 pub(super) struct Site {
     pub(super) fleet: Fleet,
     pub(super) marks: Counts,
-    pub(super) places: Places,
+    pub(super) takeover: TakeoverModel,
     /// The lineage of production, once it has one.
     pub(super) production: Option<Lineage>,
     /// The host of each member of production.
@@ -49,12 +49,12 @@ impl Site {
         config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
         config.limits.retained_entries = 2;
         config.limits.feature_level_max = fleet.pick(&[6, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
-        config.partitioning = fleet.draws.chance(1, 4).then(Partitioning::default);
+        config.partitioning = fleet.rng.chance(1, 4).then(Partitioning::default);
         let binary = Journal { rules: Rules::default(), commands: Vec::new() };
         Site {
             fleet,
             marks: Counts::default(),
-            places: Places::default(),
+            takeover: TakeoverModel::default(),
             production: None,
             members: SortedMap::new(),
             stopped: BTreeSet::new(),
@@ -80,8 +80,8 @@ impl Site {
     pub(super) fn stop_member(&mut self, member: NodeId) {
         self.stopped.insert(member);
         self.fleet.stop(self.members[&member]);
-        if self.template.config.limits.feature_level_max < COPIES_RECORDED {
-            self.places.forget_except(member);
+        if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
+            self.takeover.forget_except(member);
         }
     }
 
@@ -97,7 +97,7 @@ impl Site {
             // An initial member that is not listed yet began on the host with its number.
             let known =
                 |node: NodeId| directory.find(node).map_or(address(node.value()), |it| it.address.clone());
-            self.members.iter().all(|(node, home)| known(*node) == address(*home))
+            self.members.iter().all(|(node, member_host)| known(*node) == address(*member_host))
         })
     }
 
@@ -107,27 +107,27 @@ impl Site {
     }
 
     /// Lets time pass, and checks that production loses no member.
-    pub(super) fn pass_millis(&mut self, millis: u64) {
-        for _ in 0..millis.div_ceil(INTERVAL) {
-            self.fleet.pass_millis(INTERVAL);
+    pub(super) fn run_for_millis(&mut self, millis: u64) {
+        for _ in 0..millis.div_ceil(CHECK_INTERVAL_MILLIS) {
+            self.fleet.run_for_millis(CHECK_INTERVAL_MILLIS);
             if let Some(production) = self.production {
-                self.places.observe(&self.fleet, production, &self.members);
+                self.takeover.observe(&self.fleet, production, &self.members);
             }
-            if !self.places.is_taken {
+            if !self.takeover.has_takeover {
                 self.check_members();
             }
         }
     }
 
     /// Waits for something that a sound cluster achieves. Gives up if a place is taken.
-    pub(super) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Site) -> bool) {
-        for _ in 0..PATIENCE / INTERVAL {
-            if self.places.is_taken || holds(self) {
+    pub(super) fn wait_for(&mut self, goal: &str, mut condition: impl FnMut(&mut Site) -> bool) {
+        for _ in 0..RECOVERY_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
+            if self.takeover.has_takeover || condition(self) {
                 return;
             }
-            self.pass_millis(INTERVAL);
+            self.run_for_millis(CHECK_INTERVAL_MILLIS);
         }
-        panic!("no member's place was taken, but production has waited in vain until {what}");
+        panic!("no member's place was taken, but production has waited in vain until {goal}");
     }
 
     /// Checks that production is available: each running member is a ready voter, and applies a new command.
@@ -168,8 +168,8 @@ impl Site {
             }
         }
         let Some(leader) = self.leader() else { return };
-        for (node, listing) in self.fleet.node(leader).cluster_state().directory().iter() {
-            let is_own = self.used.iter().any(|host| address(*host) == listing.address);
+        for (node, record) in self.fleet.node(leader).cluster_state().directory().iter() {
+            let is_own = self.used.iter().any(|host| address(*host) == record.address);
             assert!(
                 self.members.contains_key(&node) && is_own,
                 "production has admitted node {node} of a test system"

@@ -5,17 +5,17 @@
 //! is random here. There are five nodes. The partition has replicas on the first three, two of which must be in sync,
 //! and node 1 is the leader.
 
+mod fixture;
 mod replication;
 mod sessions;
-mod stage;
 
-pub use self::stage::Stage;
+pub use self::fixture::Fixture;
 
 /// A scripted scenario.
 pub struct Scenario {
     /// Name of the scenario.
     pub name: &'static str,
-    play: fn(&mut Stage),
+    play: fn(&mut Fixture),
 }
 
 /// All scenarios.
@@ -58,8 +58,8 @@ impl Scenario {
     ///
     /// Panics if a rule is broken.
     pub fn play(&self, narrates: bool) {
-        let mut stage = Stage::new(narrates);
-        (self.play)(&mut stage);
-        stage.end();
+        let mut fixture = Fixture::new(narrates);
+        (self.play)(&mut fixture);
+        fixture.end();
     }
 }

@@ -9,24 +9,24 @@ use crate::components::swim::world::{address_of, id_of};
 use crate::kit::runtime::choice::pick;
 
 /// Draws a valid configuration for the first slot.
-pub(super) fn draw(draws: &mut Stream) -> Config {
+pub(super) fn random(rng: &mut Stream) -> Config {
     let policies = [IdConflictPolicy::KeepNewest, IdConflictPolicy::KeepOldest, IdConflictPolicy::Report];
     loop {
         let caution = Caution {
-            awareness: draws.chance(2, 3),
-            confirmation: draws.chance(2, 3),
-            buddy: draws.chance(2, 3),
-            stall: draws.chance(2, 3),
-            stream_ping: draws.chance(2, 3),
-            doubt: draws.chance(2, 3),
+            awareness: rng.chance(2, 3),
+            confirmation: rng.chance(2, 3),
+            buddy: rng.chance(2, 3),
+            stall: rng.chance(2, 3),
+            stream_ping: rng.chance(2, 3),
+            doubt: rng.chance(2, 3),
         };
         let config = Config {
-            timing: draw_timing(draws),
+            timing: random_timing(rng),
             caution,
-            metadata: vec![1; *pick(draws, &[0, 64, METADATA_MAX, METADATA_MAX + 1])],
-            id_conflict: *pick(draws, &policies),
-            datagram_max: *pick(draws, &[511, 512, 1160, 65_000, 65_001]),
-            members_max: *pick(draws, &[0, 4, 100, usize::MAX, usize::MAX]),
+            metadata: vec![1; *pick(rng, &[0, 64, METADATA_MAX, METADATA_MAX + 1])],
+            id_conflict: *pick(rng, &policies),
+            datagram_max: *pick(rng, &[511, 512, 1160, 65_000, 65_001]),
+            members_max: *pick(rng, &[0, 4, 100, usize::MAX, usize::MAX]),
             ..Config::new(id_of(0), "swim".parse().expect("a name"), address_of(0), 1)
         };
         let timing = config.timing;
@@ -42,11 +42,11 @@ pub(super) fn draw(draws: &mut Stream) -> Config {
     }
 }
 
-fn draw_timing(draws: &mut Stream) -> Timing {
-    let period = Duration::from_millis(*pick(draws, &[9, 10, 1000, 1000]));
+fn random_timing(rng: &mut Stream) -> Timing {
+    let period = Duration::from_millis(*pick(rng, &[9, 10, 1000, 1000]));
     // An application writes `Duration::MAX` for "never" or "forever".
     let mut periods =
-        |counts: &[u32]| if draws.chance(1, 32) { Duration::MAX } else { period * *pick(draws, counts) };
+        |counts: &[u32]| if rng.chance(1, 32) { Duration::MAX } else { period * *pick(rng, counts) };
     Timing {
         period,
         gossip_interval: periods(&[1, 10]) / 5,
@@ -55,14 +55,14 @@ fn draw_timing(draws: &mut Stream) -> Timing {
         heal_interval: periods(&[1, 5]),
         retention: periods(&[0, 1, 20]),
         suspicion_min: {
-            let least = periods(&[0, 3]);
-            draws.chance(1, 3).then_some(least)
+            let timeout = periods(&[0, 3]);
+            rng.chance(1, 3).then_some(timeout)
         },
-        probe_timeout: period * *pick(draws, &[0, 1, 3, 4]) / 4,
-        helpers: *pick(draws, &[0, 1, 3, 64, 65]),
-        suspicion_alpha: *pick(draws, &[0, 4, 8]),
-        suspicion_beta: *pick(draws, &[0, 2, 6]),
-        retransmit: *pick(draws, &[0, 4, 64]),
-        gossip_fanout: *pick(draws, &[0, 1, 3]),
+        probe_timeout: period * *pick(rng, &[0, 1, 3, 4]) / 4,
+        helpers: *pick(rng, &[0, 1, 3, 64, 65]),
+        suspicion_alpha: *pick(rng, &[0, 4, 8]),
+        suspicion_beta: *pick(rng, &[0, 2, 6]),
+        retransmit: *pick(rng, &[0, 4, 64]),
+        gossip_fanout: *pick(rng, &[0, 1, 3]),
     }
 }

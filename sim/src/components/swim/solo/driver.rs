@@ -41,8 +41,8 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn start(seed: Seed) -> Driver {
-        let mut draws = seed.stream("solo", 0);
-        let config = config::draw(&mut draws);
+        let mut rng = seed.stream("solo", 0);
+        let config = config::random(&mut rng);
         let start = |config| {
             let start = Start { wall: WallSeconds(WALL), remembered: None, seed };
             Swim::start(config, start, Instant::ORIGIN).expect("a valid configuration")
@@ -51,12 +51,7 @@ impl Driver {
             swim: start(config.clone()),
             parser: start(Config { cluster: "other".parse().expect("a name"), ..config.clone() }),
             config,
-            peers: Peers {
-                slots: *pick(&mut draws, &[2, 4, 8, 40]),
-                draws,
-                pinged: id_of(1),
-                sequence: [0; 4],
-            },
+            peers: Peers { slots: *pick(&mut rng, &[2, 4, 8, 40]), rng, pinged: id_of(1), sequence: [0; 4] },
             now: Instant::ORIGIN,
             calls: Vec::new(),
             live: BTreeSet::from([id_of(0)]),
@@ -84,11 +79,11 @@ impl Driver {
     }
 
     /// Fires the next timer, late by `delay`. Some outputs may wait until after the next step.
-    pub(super) fn time_out(&mut self, delay: Duration) {
+    pub(super) fn fire_timer(&mut self, delay: Duration) {
         let Some(due) = self.swim.deadline() else { return };
         self.now = self.now.max(due) + delay;
         self.swim.handle_timeout(self.now);
-        let limit = *pick(&mut self.peers.draws, &[1, usize::MAX]);
+        let limit = *pick(&mut self.peers.rng, &[1, usize::MAX]);
         assert_eq!(self.poll(limit), [], "a response without a request");
     }
 
@@ -107,7 +102,7 @@ impl Driver {
                     self.calls.push(Call { id: call, to, question });
                 }
                 Some(Output::Answer { answer, .. }) => answers.push(answer),
-                Some(Output::Event(event)) => self.note(event),
+                Some(Output::Event(event)) => self.on_event(event),
                 Some(Output::Resolve(name)) => panic!("{name} is not a seed"),
             }
         }
@@ -128,7 +123,7 @@ impl Driver {
         assert!(self.parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
     }
 
-    fn note(&mut self, event: Event) {
+    fn on_event(&mut self, event: Event) {
         if NARRATES.get() {
             println!("{} -> {event:?}", self.now);
         }

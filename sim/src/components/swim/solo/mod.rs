@@ -23,17 +23,17 @@ use crate::kit::runtime::choice::{below, pick};
 /// Maximum number of steps of a seed.
 const STEPS_MAX: u64 = 1200;
 /// Size of the table above which a run ends early, because its steps are expensive.
-const LARGE: usize = 2000;
+const TABLE_SIZE_MAX: usize = 2000;
 
 /// Runs one seed, and returns a hash of its result. Panics if a rule is violated.
 pub(super) fn play(seed: u64) -> u64 {
     let mut driver = Driver::start(Seed::new(seed));
-    let has_floods = driver.peers.draws.chance(1, 2);
+    let has_floods = driver.peers.rng.chance(1, 2);
     for step in 0..STEPS_MAX {
         if has_floods && step % 128 == 64 && !driver.is_silent() {
             driver.flood();
         }
-        if driver.swim.size() > LARGE {
+        if driver.swim.size() > TABLE_SIZE_MAX {
             break;
         }
         driver.step();
@@ -42,7 +42,7 @@ pub(super) fn play(seed: u64) -> u64 {
         }
     }
     if !has_floods {
-        driver.outlive_peers();
+        driver.run_until_peers_are_forgotten();
     }
     driver.check();
     driver.swim.membership_hash() ^ driver.swim.stats().sent_bytes
@@ -50,19 +50,19 @@ pub(super) fn play(seed: u64) -> u64 {
 
 impl Driver {
     fn step(&mut self) {
-        let id = self.peers.any();
-        match self.peers.draws.below(64) {
-            0..=19 => self.time_out(Duration::ZERO),
-            20 => self.time_out(self.config.timing.period * 10),
+        let id = self.peers.random_member();
+        match self.peers.rng.below(64) {
+            0..=19 => self.fire_timer(Duration::ZERO),
+            20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond(),
             29..=34 => self.request(),
             35 | 36 => _ = self.handle(Input::Met { id, address: first_record(id).address }),
             37 => self.change_record(),
             38 => {
-                let behind = *pick(&mut self.peers.draws, &[0, 0, 0, 0, 100_000]);
+                let behind = *pick(&mut self.peers.rng, &[0, 0, 0, 0, 100_000]);
                 self.handle(Input::WallClock(WallSeconds(WALL - behind)));
             }
-            39 if self.peers.draws.chance(1, 40) => _ = self.handle(Input::Leave),
+            39 if self.peers.rng.chance(1, 40) => _ = self.handle(Input::Leave),
             _ => self.datagram(),
         }
     }
@@ -70,39 +70,39 @@ impl Driver {
     /// Delivers a datagram with drawn claims, which is sometimes damaged.
     fn datagram(&mut self) {
         let peers = &mut self.peers;
-        let from = if peers.draws.chance(1, 16) { peers.any() } else { peers.other() };
+        let from = if peers.rng.chance(1, 16) { peers.random_member() } else { peers.random_peer() };
         let mut claims = Vec::new();
-        for _ in 0..peers.draws.below(4) {
-            let id = peers.any();
-            claims.push((*pick(&mut peers.draws, &STATES), peers.record(&self.swim, id)));
+        for _ in 0..peers.rng.below(4) {
+            let id = peers.random_member();
+            claims.push((*pick(&mut peers.rng, &STATES), peers.record(&self.swim, id)));
         }
         let source = peers.record(&self.swim, from);
-        let kind = *pick(&mut peers.draws, &KINDS);
+        let kind = *pick(&mut peers.rng, &KINDS);
         let mut bytes = peers.datagram(&source, kind, &claims);
-        let damage = peers.draws.below(40);
+        let damage = peers.rng.below(40);
         match damage {
-            0 => bytes.truncate(*pick(&mut peers.draws, &[0, 1, 2, 49, 51])),
+            0 => bytes.truncate(*pick(&mut peers.rng, &[0, 1, 2, 49, 51])),
             1 => _ = bytes.pop(),
             2 => bytes.resize(65_001, 0xff),
             // The magic, the cluster, the kind or the source.
-            3 => bytes[*pick(&mut peers.draws, &[0, 4, 8, 10])] ^= 0x80,
+            3 => bytes[*pick(&mut peers.rng, &[0, 4, 8, 10])] ^= 0x80,
             // The major version.
             4 => bytes[2] += 1,
             _ => {}
         }
         let is_valid = damage > 4 || (damage == 4 && kind == Kind::VersionMismatch);
-        let is_due = is_valid && from != self.config.id && !self.is_silent();
+        let should_accept = is_valid && from != self.config.id && !self.is_silent();
         let before = self.swim.stats().clone();
         let hash = self.swim.membership_hash();
         self.receive(from, bytes);
         let is_accepted = self.swim.stats().received != before.received;
         let is_flood = self.swim.stats().flooding > before.flooding;
-        assert_eq!(is_accepted, is_due && !is_flood, "acceptance of {kind:?} with damage {damage}");
+        assert_eq!(is_accepted, should_accept && !is_flood, "acceptance of {kind:?} with damage {damage}");
         assert!(is_accepted || self.swim.membership_hash() == hash, "a dropped datagram changes the table");
     }
 
     fn request(&mut self) {
-        let from = self.peers.any();
+        let from = self.peers.random_member();
         let question = self.peers.question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
         let is_inert = is_forged || matches!(&question, Question::Join(card) if card.record.id != from);
@@ -118,8 +118,8 @@ impl Driver {
     fn respond(&mut self) {
         let Some(call) = self.calls.pop() else { return };
         let from = match call.to.id {
-            Some(id) if self.peers.draws.chance(7, 8) => id,
-            _ => self.peers.other(),
+            Some(id) if self.peers.rng.chance(7, 8) => id,
+            _ => self.peers.random_peer(),
         };
         let answer = self.peers.answer(&self.swim, &call.question);
         self.handle(Input::Answered { call: call.id, from, answer });
@@ -129,12 +129,12 @@ impl Driver {
     fn change_record(&mut self) {
         let before = *self.swim.record();
         let is_staying = !self.is_silent() && self.swim.lifecycle() != Lifecycle::Leaving;
-        let is_change = if self.peers.draws.chance(1, 2) {
-            let address = first_record(self.peers.any()).address;
+        let is_change = if self.peers.rng.chance(1, 2) {
+            let address = first_record(self.peers.random_member()).address;
             self.swim.relocate(self.now, address);
             address != before.address
         } else {
-            let length = *pick(&mut self.peers.draws, &[0, 64, 65, METADATA_MAX + 1]);
+            let length = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
             self.handle(Input::Describe(vec![3; length]));
             length <= METADATA_MAX
         };
@@ -143,9 +143,9 @@ impl Driver {
 
     /// Sends more of one thing at once than the member has capacity for.
     fn flood(&mut self) {
-        let source = first_record(self.peers.other());
+        let source = first_record(self.peers.random_peer());
         self.check();
-        match self.peers.draws.below(40) {
+        match self.peers.rng.below(40) {
             0 | 1 => {
                 let bytes = self.peers.datagram(&source, Kind::Gossip, &[]);
                 let before = self.swim.stats().flooding;
@@ -156,7 +156,7 @@ impl Driver {
             }
             2..=5 => {
                 for _ in 0..400 {
-                    let source = first_record(self.peers.other());
+                    let source = first_record(self.peers.random_peer());
                     let bytes = self.peers.datagram(&source, Kind::PingReq, &[]);
                     self.receive(source.id, bytes);
                 }
@@ -164,8 +164,8 @@ impl Driver {
             6 => self.flood_claims(State::Dead, 4400),
             7 => self.flood_table(),
             8..=17 => {
-                let state = *pick(&mut self.peers.draws, &STATES);
-                let count = below(&mut self.peers.draws, 600);
+                let state = *pick(&mut self.peers.rng, &STATES);
+                let count = below(&mut self.peers.rng, 600);
                 self.flood_claims(state, count);
             }
             _ => {
@@ -183,7 +183,7 @@ impl Driver {
     /// Makes the same claim about many members, with more claims in each datagram than a member reads.
     fn flood_claims(&mut self, state: State, count: usize) {
         let claims: Vec<_> = (1..count).map(|slot| (state, first_record(id_of(slot)))).collect();
-        let source = first_record(self.peers.other());
+        let source = first_record(self.peers.random_peer());
         for claims in claims.chunks(130) {
             let bytes = self.peers.datagram(&source, Kind::Gossip, claims);
             let before = self.swim.size();
@@ -196,7 +196,7 @@ impl Driver {
 
     /// Pushes more records than one response may list, and compares the tables.
     fn flood_table(&mut self) {
-        let from = self.peers.other();
+        let from = self.peers.random_peer();
         let cards = (1..21_000).map(|slot| Card { record: first_record(id_of(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
         for question in [exchange, Question::Digest(vec![0; 256])] {
@@ -212,7 +212,7 @@ impl Driver {
     }
 
     /// Lets time pass without any input, until the member has forgotten all others.
-    fn outlive_peers(&mut self) {
+    fn run_until_peers_are_forgotten(&mut self) {
         let timing = self.config.timing;
         if timing.retention == Duration::MAX || timing.suspicion_min == Some(Duration::MAX) {
             return;
@@ -222,7 +222,7 @@ impl Driver {
             if self.is_silent() || self.swim.members().count() == 1 {
                 return;
             }
-            self.time_out(Duration::ZERO);
+            self.fire_timer(Duration::ZERO);
         }
         panic!("at {}, the table still holds {:?}", self.now, self.swim.members().nth(1));
     }

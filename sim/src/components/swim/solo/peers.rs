@@ -29,7 +29,7 @@ pub(super) const STATES: [State; 5] = [State::Alive, State::Alive, State::Suspec
 
 /// The other members, which exist only as the senders and subjects of messages.
 pub(super) struct Peers {
-    pub(super) draws: Stream,
+    pub(super) rng: Stream,
     /// Number of slots that most messages are about. The member itself has the first.
     pub(super) slots: usize,
     /// Receiver of the member's last ping.
@@ -50,12 +50,12 @@ pub(super) fn first_record(id: NodeId) -> Record {
 }
 
 impl Peers {
-    pub(super) fn any(&mut self) -> NodeId {
-        id_of(below(&mut self.draws, self.slots))
+    pub(super) fn random_member(&mut self) -> NodeId {
+        id_of(below(&mut self.rng, self.slots))
     }
 
-    pub(super) fn other(&mut self) -> NodeId {
-        id_of(1 + below(&mut self.draws, self.slots - 1))
+    pub(super) fn random_peer(&mut self) -> NodeId {
+        id_of(1 + below(&mut self.rng, self.slots - 1))
     }
 
     /// Draws a record that is mostly close to the one that the member holds.
@@ -63,12 +63,12 @@ impl Peers {
         let mut record = first_record(id);
         let held = swim.member(id).map_or(record.epoch, |held| held.record.epoch);
         record.epoch =
-            Epoch::new(held.value() - 1 + *pick(&mut self.draws, &[0, 1, 1, 1, 2, 2, 1 + (1 << 32)]));
-        match self.draws.below(24) {
+            Epoch::new(held.value() - 1 + *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << 32)]));
+        match self.rng.below(24) {
             0 => record.epoch = Epoch::new(u64::MAX),
             1 => record.epoch = Epoch::new(held.value() + (1 << 21)),
             2 => record.address.set_port(0),
-            3..=7 => record.boot = *pick(&mut self.draws, &[0, 2]),
+            3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
             8..=15 => record.metadata_version = 1,
             _ => {}
         }
@@ -76,7 +76,7 @@ impl Peers {
     }
 
     fn records(&mut self, swim: &Swim) -> Vec<Record> {
-        let ids: Vec<NodeId> = (0..self.draws.below(4)).map(|_| self.any()).collect();
+        let ids: Vec<NodeId> = (0..self.rng.below(4)).map(|_| self.random_member()).collect();
         ids.into_iter().map(|id| self.record(swim, id)).collect()
     }
 
@@ -89,12 +89,12 @@ impl Peers {
     }
 
     pub(super) fn question(&mut self, swim: &Swim) -> Question {
-        let id = self.any();
-        match self.draws.below(5) {
+        let id = self.random_member();
+        match self.rng.below(5) {
             0 => Question::Join(Card { record: self.record(swim, id), metadata: Vec::new() }),
             1 => Question::Ping,
             2 => Question::Metadata,
-            3 => Question::Digest(vec![0; *pick(&mut self.draws, &[0, 255, 256, 256])]),
+            3 => Question::Digest(vec![0; *pick(&mut self.rng, &[0, 255, 256, 256])]),
             _ => {
                 Question::Exchange { wanted: vec![id], cards: self.cards(swim), accused: self.accused(swim) }
             }
@@ -103,18 +103,17 @@ impl Peers {
 
     pub(super) fn answer(&mut self, swim: &Swim, question: &Question) -> Answer {
         match question {
-            _ if self.draws.chance(1, 8) => Answer::Refused,
+            _ if self.rng.chance(1, 8) => Answer::Refused,
             Question::Join(_) => {
                 let own = self.record(swim, swim.id());
                 Answer::Welcome { cards: self.cards(swim), known: Some((own.epoch, own.boot)) }
             }
             Question::Ping => Answer::Pong,
-            Question::Metadata => Answer::Metadata {
-                version: 2,
-                bytes: vec![2; *pick(&mut self.draws, &[1, METADATA_MAX + 1])],
-            },
+            Question::Metadata => {
+                Answer::Metadata { version: 2, bytes: vec![2; *pick(&mut self.rng, &[1, METADATA_MAX + 1])] }
+            }
             Question::Digest(_) => {
-                let state = *pick(&mut self.draws, &STATES);
+                let state = *pick(&mut self.rng, &STATES);
                 let known =
                     self.accused(swim).into_iter().map(|(id, epoch)| Known { id, epoch, state, word: 0 });
                 Answer::Differences { buckets: (0..=255).collect(), known: known.collect() }
@@ -131,7 +130,7 @@ impl Peers {
         bytes.extend(&xxh3_64(b"swim").to_le_bytes()[..4]);
         let number = KINDS.iter().position(|known| *known == kind).expect("all kinds are listed");
         bytes.push(u8::try_from(number).expect("a few kinds"));
-        bytes.push(*pick(&mut self.draws, &[0, 1, 2]));
+        bytes.push(*pick(&mut self.rng, &[0, 1, 2]));
         bytes.extend(source.id.value().to_le_bytes());
         bytes.extend(source.epoch.value().to_le_bytes());
         bytes.extend(source.boot.to_le_bytes());

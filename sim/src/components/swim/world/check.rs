@@ -10,21 +10,21 @@ impl World {
     pub(super) fn check(&mut self, member: usize) {
         let Some(swim) = &self.slots[member].swim else { return };
         swim.assert_invariants();
-        for seen in swim.members() {
-            let id = seen.record.id;
-            let epoch = seen.record.epoch.value();
-            let now = (epoch, seen.state);
-            if let Some(before) = self.before.insert((member, id), now) {
+        for known in swim.members() {
+            let id = known.record.id;
+            let epoch = known.record.epoch.value();
+            let now = (epoch, known.state);
+            if let Some(before) = self.last_known.insert((member, id), now) {
                 assert!(now >= before, "member {member} held {id} as {before:?}, then as {now:?}");
                 let (old_epoch, old_state) = before;
-                let has_returned = !old_state.is_live() && seen.state.is_live();
+                let has_returned = !old_state.is_live() && known.state.is_live();
                 assert!(!has_returned || epoch > old_epoch, "{id} came back without a word of its own");
-                let has_rejoined = old_state == State::Left && seen.state.is_live();
+                let has_rejoined = old_state == State::Left && known.state.is_live();
                 // The upper half of an epoch is its generation.
                 let is_new_generation = epoch >> 32 > old_epoch >> 32;
                 assert!(!has_rejoined || is_new_generation, "{id} came back in the life that it left");
             }
-            if let Some(highest) = self.minted(id) {
+            if let Some(highest) = self.highest_epoch(id) {
                 assert!(
                     epoch <= highest || self.has_forged,
                     "member {member} holds an epoch that {id} never minted"
@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Returns the highest epoch that the processes with an ID have created, if one of them runs.
-    fn minted(&self, id: NodeId) -> Option<u64> {
+    fn highest_epoch(&self, id: NodeId) -> Option<u64> {
         let clones = self.clones.iter().filter(|clone| self.slots[**clone].id == id);
         let slots = [slot_of(id)].into_iter().chain(clones.copied()).filter_map(|slot| self.slots.get(slot));
         let is_running = slots.clone().any(|slot| slot.swim.is_some());
@@ -44,7 +44,7 @@ impl World {
         // A process that lost its memory may begin below the epoch of the process before it.
         let highest = slots.map(|slot| {
             let now = slot.swim.as_ref().map_or(0, |swim| swim.record().epoch.value());
-            now.max(slot.minted_before)
+            now.max(slot.highest_earlier_epoch)
         });
         highest.max()
     }

@@ -45,7 +45,7 @@ const WALL: u32 = 200_000_000;
 enum MemberEvent {
     Input(Box<Input>),
     Datagram { from: NodeId, via: SocketAddr, bytes: Vec<u8> },
-    Asked { asker: usize, call: CallId, input: Box<Input> },
+    Asked { requester: usize, call: CallId, input: Box<Input> },
     Resume,
 }
 
@@ -64,19 +64,19 @@ struct Slot {
     /// Addresses that its name server returns for each name.
     names: SortedMap<PeerName, Vec<SocketAddr>>,
     /// Highest epoch of its earlier processes.
-    minted_before: u64,
+    highest_earlier_epoch: u64,
     paused_until: Option<Instant>,
     socket: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
-    appetite: usize,
+    events_per_resume: usize,
     /// Requests of other members that it has not answered yet.
-    asked: SortedMap<CallId, RemoteCall>,
+    incoming_calls: SortedMap<CallId, RemoteCall>,
     next_call: u64,
 }
 
 /// A request as its requester knows it.
 struct RemoteCall {
-    asker: usize,
+    requester: usize,
     call: CallId,
 }
 
@@ -97,7 +97,7 @@ pub struct World {
     now: Instant,
     slots: Vec<Slot>,
     /// Slot that is reached at the original address of each slot: the same one, unless two members swapped addresses.
-    tenants: Vec<usize>,
+    address_owners: Vec<usize>,
     /// Slots of the cloned machines.
     clones: Vec<usize>,
     /// Future events, each with the slot of its member.
@@ -124,7 +124,7 @@ pub struct World {
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
     /// The epoch and the state that each observer last held about each member.
-    before: SortedMap<(usize, NodeId), (u64, State)>,
+    last_known: SortedMap<(usize, NodeId), (u64, State)>,
     /// Number of events so far.
     pub events: u64,
     /// Number of datagrams sent.
@@ -179,7 +179,7 @@ impl World {
         let mut world = World {
             now: Instant::ORIGIN,
             slots: Vec::new(),
-            tenants: Vec::new(),
+            address_owners: Vec::new(),
             clones: Vec::new(),
             queue: Queue::default(),
             timers: Timers::default(),
@@ -194,7 +194,7 @@ impl World {
             keeps: |_| false,
             pings_to_crashed: BTreeMap::new(),
             is_checked: false,
-            before: SortedMap::new(),
+            last_known: SortedMap::new(),
             events: 0,
             datagrams: 0,
             trace: 0,
@@ -220,14 +220,14 @@ impl World {
             clock_behind: 0,
             metadata: Vec::new(),
             names: SortedMap::new(),
-            minted_before: 0,
+            highest_earlier_epoch: 0,
             paused_until: None,
             socket: VecDeque::new(),
-            appetite: usize::MAX,
-            asked: SortedMap::new(),
+            events_per_resume: usize::MAX,
+            incoming_calls: SortedMap::new(),
             next_call: 0,
         });
-        self.tenants.push(slot);
+        self.address_owners.push(slot);
         self.sides.push(0);
         slot
     }
@@ -241,7 +241,7 @@ impl World {
                     swim.introduce(record);
                 }
             }
-            self.settle(member);
+            self.drain(member);
         }
     }
 
@@ -273,8 +273,8 @@ impl World {
         slot.paused_until = None;
         // Events that arrived while the member was down were for its earlier process.
         slot.socket.clear();
-        self.before.retain(|(observer, _), _| *observer != member);
-        self.settle(member);
+        self.last_known.retain(|(observer, _), _| *observer != member);
+        self.drain(member);
     }
 
     /// Returns whether any datagram was corrupted.
@@ -326,12 +326,12 @@ impl World {
 
     /// Crashes a member.
     pub fn crash(&mut self, member: usize) {
-        let asked = core::mem::take(&mut self.slots[member].asked);
-        for RemoteCall { asker, call } in asked.into_values() {
-            self.unanswered(asker, call);
+        let incoming_calls = core::mem::take(&mut self.slots[member].incoming_calls);
+        for RemoteCall { requester, call } in incoming_calls.into_values() {
+            self.fail_request(requester, call);
         }
         let last = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
-        self.slots[member].minted_before = self.slots[member].minted_before.max(last);
+        self.slots[member].highest_earlier_epoch = self.slots[member].highest_earlier_epoch.max(last);
         self.slots[member].socket.clear();
         self.timers.clear(member);
     }
@@ -356,7 +356,7 @@ impl World {
     pub fn starve(&mut self, member: usize, time: Duration, datagrams: usize) {
         let until = self.now + time;
         self.slots[member].paused_until = Some(until);
-        self.slots[member].appetite = datagrams;
+        self.slots[member].events_per_resume = datagrams;
         self.push(until, member, MemberEvent::Resume);
     }
 
@@ -398,8 +398,8 @@ impl World {
             self.events += 1;
             if let Some((_, member)) = timer {
                 self.wake(member);
-            } else if let Some((_, (member, happening))) = self.queue.pop() {
-                self.play(member, happening);
+            } else if let Some((_, (member, member_event))) = self.queue.pop() {
+                self.dispatch(member, member_event);
             }
         }
         self.now = end;
@@ -410,27 +410,27 @@ impl World {
         self.run_until(self.now + time);
     }
 
-    /// Runs until `done` returns true, or at most for `most`. Returns how long it took.
+    /// Runs until `done` returns true, or at most for `timeout`. Returns how long it took.
     pub fn run_until_done(
         &mut self,
         step: Duration,
-        most: Duration,
+        timeout: Duration,
         mut done: impl FnMut(&World) -> bool,
     ) -> Option<Duration> {
-        let began = self.now;
+        let started_at = self.now;
         loop {
             if done(self) {
-                return Some(self.now.saturating_since(began));
+                return Some(self.now.saturating_since(started_at));
             }
-            if self.now.saturating_since(began) >= most {
+            if self.now.saturating_since(started_at) >= timeout {
                 return None;
             }
             self.run_for(step);
         }
     }
 
-    fn push(&mut self, at: Instant, member: usize, happening: MemberEvent) {
-        self.queue.push(at.as_nanos(), (member, happening));
+    fn push(&mut self, at: Instant, member: usize, member_event: MemberEvent) {
+        self.queue.push(at.as_nanos(), (member, member_event));
     }
 
     /// Handles the due timer of a member. A paused member does not notice it.
@@ -446,27 +446,27 @@ impl World {
             swim.handle_timeout(self.now);
             assert!(swim.deadline().is_none_or(|at| at > self.now), "member {member} spins");
         }
-        self.settle(member);
+        self.drain(member);
     }
 
-    fn play(&mut self, member: usize, happening: MemberEvent) {
+    fn dispatch(&mut self, member: usize, member_event: MemberEvent) {
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
             if self.now < until {
                 if slot.socket.len() < SOCKET_MAX {
-                    slot.socket.push_back(happening);
+                    slot.socket.push_back(member_event);
                 }
                 return;
             }
             self.resume(member);
-        } else if matches!(happening, MemberEvent::Resume) {
+        } else if matches!(member_event, MemberEvent::Resume) {
             self.resume(member);
         } else if !slot.socket.is_empty() {
-            slot.socket.push_back(happening);
+            slot.socket.push_back(member_event);
             return;
         }
-        self.handle(member, happening);
-        self.settle(member);
+        self.handle(member, member_event);
+        self.drain(member);
     }
 
     fn resume(&mut self, member: usize) {
@@ -476,11 +476,11 @@ impl World {
             && let Some(swim) = &mut self.slots[member].swim
         {
             swim.handle_timeout(self.now);
-            self.settle(member);
+            self.drain(member);
         }
-        for _ in 0..self.slots[member].appetite {
-            let Some(happening) = self.slots[member].socket.pop_front() else { break };
-            self.handle(member, happening);
+        for _ in 0..self.slots[member].events_per_resume {
+            let Some(member_event) = self.slots[member].socket.pop_front() else { break };
+            self.handle(member, member_event);
         }
         if !self.slots[member].socket.is_empty() {
             self.push(self.now + Duration::from_millis(20), member, MemberEvent::Resume);
@@ -490,24 +490,24 @@ impl World {
         }
     }
 
-    fn handle(&mut self, member: usize, happening: MemberEvent) {
+    fn handle(&mut self, member: usize, member_event: MemberEvent) {
         let now = self.now;
         let slot = &mut self.slots[member];
         let Some(swim) = &mut slot.swim else {
-            if let MemberEvent::Asked { asker, call, .. } = happening {
-                self.unanswered(asker, call);
+            if let MemberEvent::Asked { requester, call, .. } = member_event {
+                self.fail_request(requester, call);
             }
             return;
         };
-        match happening {
+        match member_event {
             MemberEvent::Input(input) => swim.handle(now, *input),
             MemberEvent::Datagram { from, via, bytes } => {
                 swim.handle(now, Input::Datagram { from, via, bytes });
             }
-            MemberEvent::Asked { asker, call, mut input } => {
+            MemberEvent::Asked { requester, call, mut input } => {
                 let own = CallId(slot.next_call);
                 slot.next_call += 1;
-                slot.asked.insert(own, RemoteCall { asker, call });
+                slot.incoming_calls.insert(own, RemoteCall { requester, call });
                 if let Input::Asked { call, .. } = &mut *input {
                     *call = own;
                 }
@@ -518,9 +518,9 @@ impl World {
     }
 
     /// Handles the outputs of a member, and sets its timer.
-    fn settle(&mut self, member: usize) {
+    fn drain(&mut self, member: usize) {
         while let Some(output) = self.slots[member].swim.as_mut().and_then(|swim| swim.poll()) {
-            self.act(member, output);
+            self.handle_output(member, output);
         }
         let Some(swim) = &self.slots[member].swim else { return };
         let deadline = swim.deadline().map(|at| at.max(self.now).as_nanos());
@@ -535,29 +535,32 @@ impl World {
         }
     }
 
-    fn act(&mut self, member: usize, output: Output) {
+    fn handle_output(&mut self, member: usize, output: Output) {
         match output {
             Output::Datagram { to, bytes } => self.send(member, to, bytes),
             Output::Ask { call, to, question } => {
                 let from = self.slots[member].id;
                 let input = Box::new(Input::Asked { call, from, question });
                 match self.path(member, to) {
-                    Some(other) if self.slots[other].id == from => self.find_twin(member, call, to),
+                    Some(other) if self.slots[other].id == from => self.answer_own_id_probe(member, call, to),
                     Some(other) => {
                         let at = self.now + self.latency() * 2;
-                        self.push(at, other, MemberEvent::Asked { asker: member, call, input });
+                        self.push(at, other, MemberEvent::Asked { requester: member, call, input });
                     }
-                    None => self.unanswered(member, call),
+                    None => self.fail_request(member, call),
                 }
             }
             Output::Answer { call, answer } => {
-                let Some(RemoteCall { asker, call }) = self.slots[member].asked.remove(&call) else { return };
+                let Some(RemoteCall { requester, call }) = self.slots[member].incoming_calls.remove(&call)
+                else {
+                    return;
+                };
                 let input = Input::Answered { call, from: self.slots[member].id, answer };
-                if self.sides[member] == self.sides[asker] {
+                if self.sides[member] == self.sides[requester] {
                     let at = self.now + self.latency() * 2;
-                    self.push(at, asker, MemberEvent::Input(Box::new(input)));
+                    self.push(at, requester, MemberEvent::Input(Box::new(input)));
                 } else {
-                    self.unanswered(asker, call);
+                    self.fail_request(requester, call);
                 }
             }
             Output::Resolve(name) => {
@@ -579,14 +582,14 @@ impl World {
         }
     }
 
-    fn unanswered(&mut self, asker: usize, call: CallId) {
+    fn fail_request(&mut self, requester: usize, call: CallId) {
         let at = self.now + self.setting.timing.period;
-        self.push(at, asker, MemberEvent::Input(Box::new(Input::Unanswered { call })));
+        self.push(at, requester, MemberEvent::Input(Box::new(Input::Unanswered { call })));
     }
 
     /// Returns the slot that is reached at an address, if there is a path.
     fn path(&self, from: usize, to: Target) -> Option<usize> {
-        let other = *self.tenants.get(slot_at(to.address)?)?;
+        let other = *self.address_owners.get(slot_at(to.address)?)?;
         let is_reachable = self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other));
         is_reachable.then_some(other)
     }

@@ -17,8 +17,8 @@ impl World {
         self.slots[other].address = first;
         self.slots[one].address = second;
         for slot in [one, other] {
-            let place = slot_at(self.slots[slot].address).expect("one of ours");
-            self.tenants[place] = slot;
+            let position = slot_at(self.slots[slot].address).expect("one of ours");
+            self.address_owners[position] = slot;
             self.restart(slot);
         }
     }
@@ -54,10 +54,10 @@ impl World {
 
     /// Handles a request that reached a process with the member's own ID. It is answered only if the member addressed
     /// its own ID, to search for a second process.
-    pub(super) fn find_twin(&mut self, member: usize, call: CallId, to: Target) {
+    pub(super) fn answer_own_id_probe(&mut self, member: usize, call: CallId, to: Target) {
         let own = self.slots[member].id;
         if to.id != Some(own) {
-            return self.unanswered(member, call);
+            return self.fail_request(member, call);
         }
         let at = self.now + self.latency() * 2;
         let input = Box::new(Input::Answered { call, from: own, answer: Answer::Pong });

@@ -6,7 +6,7 @@
 //! order of the earlier calls.
 
 /// Position of a member that has no timer.
-const NOWHERE: usize = usize::MAX;
+const NO_POSITION: usize = usize::MAX;
 const BRANCHES: usize = 4;
 
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ struct Timer {
 pub(super) struct Timers {
     heap: Vec<Timer>,
     /// Position of each member's timer in the heap.
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
 impl Timers {
@@ -31,56 +31,61 @@ impl Timers {
 
     /// Returns the time of a member's timer.
     pub(super) fn of(&self, member: usize) -> Option<u64> {
-        self.heap.get(*self.places.get(member)?).map(|timer| timer.at)
+        self.heap.get(*self.positions.get(member)?).map(|timer| timer.at)
     }
 
     /// Sets or resets the timer of a member.
     pub(super) fn set(&mut self, member: usize, at: u64) {
-        if self.places.len() <= member {
-            self.places.resize(member + 1, NOWHERE);
+        if self.positions.len() <= member {
+            self.positions.resize(member + 1, NO_POSITION);
         }
-        if self.places[member] == NOWHERE {
-            self.places[member] = self.heap.len();
+        if self.positions[member] == NO_POSITION {
+            self.positions[member] = self.heap.len();
             self.heap.push(Timer { at, member });
         }
-        self.heap[self.places[member]].at = at;
-        self.mend(self.places[member]);
+        self.heap[self.positions[member]].at = at;
+        self.sift(self.positions[member]);
     }
 
     /// Removes the timer of a member.
     pub(super) fn clear(&mut self, member: usize) {
-        let Some(place) = self.places.get(member).copied().filter(|place| *place != NOWHERE) else { return };
-        self.places[member] = NOWHERE;
-        self.heap.swap_remove(place);
-        if place < self.heap.len() {
-            self.mend(place);
+        let Some(position) = self.positions.get(member).copied().filter(|position| *position != NO_POSITION)
+        else {
+            return;
+        };
+        self.positions[member] = NO_POSITION;
+        self.heap.swap_remove(position);
+        if position < self.heap.len() {
+            self.sift(position);
         }
     }
 
     /// Moves the timer at a position up or down until the heap is in order again.
-    fn mend(&mut self, mut place: usize) {
-        let timer = self.heap[place];
-        while place > 0 && timer.at < self.heap[(place - 1) / BRANCHES].at {
-            let above = (place - 1) / BRANCHES;
-            self.put(place, self.heap[above]);
-            place = above;
+    fn sift(&mut self, mut position: usize) {
+        let timer = self.heap[position];
+        while position > 0 && timer.at < self.heap[(position - 1) / BRANCHES].at {
+            let parent = (position - 1) / BRANCHES;
+            self.put(position, self.heap[parent]);
+            position = parent;
         }
         loop {
-            let first = place * BRANCHES + 1;
+            let first = position * BRANCHES + 1;
             let end = (first + BRANCHES).min(self.heap.len());
-            let Some(least) = (first..end).min_by_key(|place| self.heap[*place].at) else { break };
-            if timer.at <= self.heap[least].at {
+            let Some(earliest_child) = (first..end).min_by_key(|position| self.heap[*position].at) else {
+                break;
+            };
+            if timer.at <= self.heap[earliest_child].at {
                 break;
             }
-            self.put(place, self.heap[least]);
-            place = least;
+            self.put(position, self.heap[earliest_child]);
+            position = earliest_child;
         }
-        self.put(place, timer);
+        self.put(position, timer);
     }
 
-    fn put(&mut self, place: usize, timer: Timer) {
-        self.heap[place] = timer;
-        self.places[timer.member] = place;
+    fn put(&mut self, position: usize, timer: Timer) {
+        self.heap[position] = timer;
+        self.positions[timer.member] = position;
     }
 }
 
@@ -95,16 +100,16 @@ mod tests {
 
     #[test]
     fn the_next_timer_is_the_earliest_however_they_are_set_and_cleared() {
-        let mut draws = Seed::new(1).stream("timers", 0);
+        let mut rng = Seed::new(1).stream("timers", 0);
         let mut timers = Timers::default();
         let mut model = BTreeMap::new();
         for _ in 0..20_000 {
-            let member = to_usize(draws.below(60));
-            if draws.chance(1, 4) {
+            let member = to_usize(rng.below(60));
+            if rng.chance(1, 4) {
                 timers.clear(member);
                 model.remove(&member);
             } else {
-                let at = draws.below(1000);
+                let at = rng.below(1000);
                 timers.set(member, at);
                 model.insert(member, at);
             }

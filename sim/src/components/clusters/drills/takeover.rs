@@ -12,47 +12,49 @@ use crate::components::clusters::fleet::Fleet;
 use crate::components::clusters::host::{Link, address};
 
 /// Time for which production must see a generation beside a member, while it has a leader, before it must remember that.
-const OBSERVATION: Duration = Duration::from_secs(3);
+const COEXISTENCE_MIN: Duration = Duration::from_secs(3);
 
 /// A test system that is a later generation of production.
-struct Rival {
+struct TestSystem {
     lineage: Lineage,
     /// Whether `recover` has made it, so that its nodes claim the identities of members.
     is_recovered: bool,
     /// Time for which production has seen it beside each member, without a break until that was long enough.
-    seen_beside: SortedMap<NodeId, Duration>,
+    coexistence: SortedMap<NodeId, Duration>,
 }
 
 #[derive(Default)]
-pub(super) struct Places {
-    rivals: Vec<Rival>,
+pub(super) struct TakeoverModel {
+    test_systems: Vec<TestSystem>,
     /// The directory of the last leader. For a moment after a move, it still lists the former address.
     directory: Directory,
     observed_at: Instant,
     /// Whether a place has been taken since the operator last repaired production.
-    pub(super) is_taken: bool,
+    pub(super) has_takeover: bool,
 }
 
-impl Places {
-    pub(super) fn add_rival(&mut self, lineage: Lineage, is_recovered: bool) {
-        self.rivals.push(Rival { lineage, is_recovered, seen_beside: SortedMap::new() });
+impl TakeoverModel {
+    pub(super) fn add_test_system(&mut self, lineage: Lineage, is_recovered: bool) {
+        self.test_systems.push(TestSystem { lineage, is_recovered, coexistence: SortedMap::new() });
     }
 
     /// Forgets what production has seen, except beside one member. Below feature level 7, it keeps that only in memory.
     pub(super) fn forget_except(&mut self, member: NodeId) {
-        for rival in &mut self.rivals {
-            rival.seen_beside.retain(|node, _| *node == member);
+        for system in &mut self.test_systems {
+            system.coexistence.retain(|node, _| *node == member);
         }
     }
 
     /// Returns whether a recovered copy of this member runs, which production knows as a copy.
     pub(super) fn has_known_copy(&self, fleet: &Fleet, member: NodeId) -> bool {
-        self.rivals.iter().any(|rival| rival.is_copy_for(member) && rival.has_identity_of(fleet, member))
+        self.test_systems
+            .iter()
+            .any(|system| system.is_known_copy_of(member) && system.has_identity_of(fleet, member))
     }
 
     /// Returns whether a test system has the identity of this member, whatever production knows of it.
-    pub(super) fn would_be_taken(&self, fleet: &Fleet, member: NodeId) -> bool {
-        self.rivals.iter().any(|rival| rival.has_identity_of(fleet, member))
+    pub(super) fn has_copy_of(&self, fleet: &Fleet, member: NodeId) -> bool {
+        self.test_systems.iter().any(|system| system.has_identity_of(fleet, member))
     }
 
     /// Looks at the hosts. `members` has the host of each member of production.
@@ -64,33 +66,33 @@ impl Places {
         if let Some(leader) = leader {
             self.directory.clone_from(fleet.node(leader).cluster_state().directory());
         }
-        for rival in self.rivals.iter_mut().filter(|rival| rival.lineage.continues(&production)) {
-            let hosts = fleet.hosts_of(rival.lineage);
+        for system in self.test_systems.iter_mut().filter(|system| system.lineage.continues(&production)) {
+            let hosts = fleet.hosts_of(system.lineage);
             let is_seen = leader.is_some() && hosts.iter().any(|host| reaches_any(fleet, *host, &running));
-            for (member, home) in members.iter() {
+            for (member, member_host) in members.iter() {
                 // Across a network partition, no node can tell a member that runs from a lost one.
-                let runs = running.contains(home) && fleet.isolated.is_empty();
-                if !rival.is_copy_for(*member) {
-                    let time = rival.seen_beside.entry(*member).or_default();
-                    *time = if runs && is_seen { *time + elapsed } else { Duration::ZERO };
+                let is_running = running.contains(member_host) && fleet.isolated.is_empty();
+                if !system.is_known_copy_of(*member) {
+                    let time = system.coexistence.entry(*member).or_default();
+                    *time = if is_running && is_seen { *time + elapsed } else { Duration::ZERO };
                 }
-                let listed = self.directory.find(*member).map(|listing| &listing.address);
-                let is_at_address = |host: &u64| host == home || Some(&address(*host)) == listed;
-                let is_in_place = hosts.iter().any(is_at_address) || rival.has_identity_of(fleet, *member);
-                self.is_taken |= is_in_place && !runs && !rival.is_copy_for(*member);
+                let listed = self.directory.find(*member).map(|record| &record.address);
+                let is_at_address = |host: &u64| host == member_host || Some(&address(*host)) == listed;
+                let is_in_place = hosts.iter().any(is_at_address) || system.has_identity_of(fleet, *member);
+                self.has_takeover |= is_in_place && !is_running && !system.is_known_copy_of(*member);
             }
         }
     }
 }
 
-impl Rival {
+impl TestSystem {
     fn has_identity_of(&self, fleet: &Fleet, member: NodeId) -> bool {
         self.is_recovered
             && fleet.hosts_of(self.lineage).into_iter().any(|host| fleet.node(host).id() == member)
     }
 
-    fn is_copy_for(&self, member: NodeId) -> bool {
-        self.seen_beside.get(&member).is_some_and(|time| *time >= OBSERVATION)
+    fn is_known_copy_of(&self, member: NodeId) -> bool {
+        self.coexistence.get(&member).is_some_and(|time| *time >= COEXISTENCE_MIN)
     }
 }
 

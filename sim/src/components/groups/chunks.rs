@@ -12,13 +12,13 @@ const ABSENT: &str = "absent";
 
 impl World {
     /// Processes the first records of those that were taken, and puts the others back.
-    pub(super) fn finish_piece(&mut self, member: &mut Member, worked: &GroupRecords) {
+    pub(super) fn finish_chunk(&mut self, member: &mut Member, processed: &GroupRecords) {
         let is_erratic = self.now < FAULTS_UNTIL;
-        let all = worked.records.len();
-        let count = if is_erratic { to_usize(self.random.between(0, to_u64(all))) } else { all };
-        let offset = worked.records.get(count).map_or(worked.position.offset(), |next| next.offset);
-        let values = worked.records[..count].iter().map(|consumed| consumed.record.value.clone());
-        if self.random.chance(1, 2) {
+        let all = processed.records.len();
+        let count = if is_erratic { to_usize(self.rng.between(0, to_u64(all))) } else { all };
+        let offset = processed.records.get(count).map_or(processed.position.offset(), |next| next.offset);
+        let values = processed.records[..count].iter().map(|consumed| consumed.record.value.clone());
+        if self.rng.chance(1, 2) {
             for value in values {
                 let is_new = self.done.insert(value.clone());
                 assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
@@ -30,14 +30,14 @@ impl World {
         } else {
             let then = values.map(|value| Operation::put([RESULT, &value].concat(), value)).collect();
             let mut changes = Transaction { then, ..Transaction::new() };
-            if self.random.chance(1, 8) {
+            if self.rng.chance(1, 8) {
                 changes.then.resize(OPERATIONS_MAX - 1, Operation::get(ABSENT));
             }
-            if is_erratic && self.random.chance(1, 8) {
+            if is_erratic && self.rng.chance(1, 8) {
                 changes = changes.when(ABSENT, Test::Present);
             }
             member.group.commit_before(self.instant(), offset, changes);
-            if self.random.chance(1, 2) {
+            if self.rng.chance(1, 2) {
                 return;
             }
             self.mark(Mark::Unawaited);

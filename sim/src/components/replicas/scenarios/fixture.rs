@@ -16,7 +16,7 @@ use crate::components::shared::Shared;
 /// Time after which a lagging replica is removed from the ISR.
 pub(super) const LAG: Duration = SETTINGS.lag_max;
 /// Timeout of a producer's request.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of rounds after which nothing changes any more without a new event.
 const ROUNDS: usize = 12;
 
@@ -34,15 +34,15 @@ pub enum WriteOutcome {
 }
 
 /// The simulated replicas, with scripted events instead of random ones. Nodes are numbered from 1.
-pub struct Stage {
+pub struct Fixture {
     world: World,
     /// Nodes that do not receive metadata.
-    deaf: Vec<u64>,
+    without_metadata: Vec<u64>,
     /// Pairs of nodes that cannot reach each other.
     cut: Vec<(u64, u64)>,
 }
 
-fn place(node: u64) -> usize {
+fn host_index(node: u64) -> usize {
     to_usize(node - 1)
 }
 
@@ -52,12 +52,12 @@ fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
     numbers
 }
 
-impl Stage {
-    pub(super) fn new(narrates: bool) -> Stage {
+impl Fixture {
+    pub(super) fn new(narrates: bool) -> Fixture {
         let world = World::scripted(narrates);
-        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new() };
-        stage.flow();
-        stage
+        let mut fixture = Fixture { world, without_metadata: Vec::new(), cut: Vec::new() };
+        fixture.run_rounds();
+        fixture
     }
 
     /// Ends all faults, and checks that all replicas recover.
@@ -82,11 +82,11 @@ impl Stage {
     }
 
     pub(super) fn replica(&self, node: u64) -> &Replica {
-        self.world.hosts[place(node)].replica.as_ref().expect("it has a replica")
+        self.world.hosts[host_index(node)].replica.as_ref().expect("it has a replica")
     }
 
     pub(super) fn has_replica(&self, node: u64) -> bool {
-        self.world.hosts[place(node)].replica.is_some()
+        self.world.hosts[host_index(node)].replica.is_some()
     }
 
     pub(super) fn stats(&self, node: u64) -> Stats {
@@ -98,12 +98,12 @@ impl Stage {
     }
 
     pub(super) fn end_of(&self, node: u64) -> u64 {
-        self.world.hosts[place(node)].log.end()
+        self.world.hosts[host_index(node)].log.end()
     }
 
     /// Returns the values of the records in a node's log.
     pub(super) fn values(&self, node: u64) -> Vec<u64> {
-        self.world.hosts[place(node)].log.records.iter().map(|record| record.value).collect()
+        self.world.hosts[host_index(node)].log.records.iter().map(|record| record.value).collect()
     }
 
     fn commit_metadata(&mut self, command: Command) -> bool {
@@ -119,20 +119,20 @@ impl Stage {
         assert!(self.world.elect(Election::Unclean(node_id(node))), "{node} can be elected");
     }
 
-    pub(super) fn move_to(&mut self, nodes: &[u64]) {
+    pub(super) fn reassign_to(&mut self, nodes: &[u64]) {
         let partition = self.world.partition;
         let epoch = self.record().epoch;
         let target = nodes.iter().map(|node| node_id(*node)).collect();
         assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
     }
 
-    pub(super) fn take_back_move(&mut self) {
+    pub(super) fn cancel_reassignment(&mut self) {
         let partition = self.world.partition;
         let epoch = self.record().epoch;
         assert!(self.commit_metadata(Command::CancelReassignment { partition, epoch }), "it is taken back");
     }
 
-    pub(super) fn needs_in_sync(&mut self, min_in_sync: u16) {
+    pub(super) fn set_min_in_sync(&mut self, min_in_sync: u16) {
         assert!(self.world.set_min_in_sync(min_in_sync), "it is configured");
     }
 
@@ -147,11 +147,11 @@ impl Stage {
     }
 
     pub(super) fn fence(&mut self, node: u64) {
-        self.world.fence(place(node), FenceReason::Dead);
+        self.world.fence(host_index(node), FenceReason::Dead);
     }
 
     pub(super) fn unfence(&mut self, node: u64) {
-        self.world.unfence(place(node));
+        self.world.unfence(host_index(node));
     }
 
     pub(super) fn session(&self, node: u64) -> NodeEpoch {
@@ -160,31 +160,31 @@ impl Stage {
 
     /// Crashes a process. Its disk keeps what was synced.
     pub(super) fn crash(&mut self, node: u64) {
-        self.world.hosts[place(node)].syncing = None;
-        self.world.crash(place(node));
+        self.world.hosts[host_index(node)].syncing = None;
+        self.world.crash(host_index(node));
         self.world.check();
     }
 
     /// Replaces a disk with one that has only the records before the offset `end`.
     pub(super) fn lose_disk(&mut self, node: u64, end: u64) {
-        self.world.lose_disk_but(place(node), end);
+        self.world.replace_disk(host_index(node), end);
     }
 
     /// Restarts a process, registers it and unfences it.
     pub(super) fn restart(&mut self, node: u64) {
-        self.world.start_and_register(place(node));
-        self.world.unfence(place(node));
+        self.world.start_and_register(host_index(node));
+        self.world.unfence(host_index(node));
         self.world.check();
     }
 
     /// Cuts a node off from the metadata.
-    pub(super) fn deafen(&mut self, node: u64) {
-        self.deaf.push(node);
+    pub(super) fn cut_off_metadata(&mut self, node: u64) {
+        self.without_metadata.push(node);
     }
 
     /// Lets a node receive metadata again.
-    pub(super) fn can_hear(&mut self, node: u64) {
-        self.deaf.retain(|deaf| *deaf != node);
+    pub(super) fn restore_metadata(&mut self, node: u64) {
+        self.without_metadata.retain(|without_metadata| *without_metadata != node);
     }
 
     /// Cuts the connection between two nodes.
@@ -192,13 +192,13 @@ impl Stage {
         self.cut.extend([(one, other), (other, one)]);
     }
 
-    pub(super) fn join(&mut self) {
+    pub(super) fn restore_links(&mut self) {
         self.cut.clear();
     }
 
     /// Writes a record to a node, and returns the record's value.
     pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
-        self.world.produce(place(node), acks, 1, PATIENCE);
+        self.world.produce(host_index(node), acks, 1, PRODUCE_TIMEOUT);
         self.world.check();
         self.world.last_value
     }
@@ -222,33 +222,33 @@ impl Stage {
 
     /// Syncs everything in a node's log to its disk.
     pub(super) fn sync(&mut self, node: u64) {
-        self.world.sync(place(node));
-        self.world.sync(place(node));
+        self.world.sync(host_index(node));
+        self.world.sync(host_index(node));
         self.world.check();
     }
 
     /// Sends a fetch from a node to its leader.
     pub(super) fn fetch(&mut self, node: u64) {
-        self.world.fetch(place(node));
+        self.world.fetch(host_index(node));
     }
 
     /// Lets a node apply all of the metadata.
-    pub(super) fn hear(&mut self, node: u64) {
+    pub(super) fn apply_metadata(&mut self, node: u64) {
         let last = self.world.history.len() - 1;
-        self.world.observe(place(node), last);
+        self.world.observe(host_index(node), last);
         self.world.check();
     }
 
     /// Removes the matching messages from the network, and returns them.
-    pub(super) fn intercept(&mut self, is_meant: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+    pub(super) fn intercept(&mut self, matches: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let wire = core::mem::take(&mut self.world.wire);
-        let (taken, left): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| is_meant(packet));
+        let (taken, left): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| matches(packet));
         self.world.wire = left;
         taken.into_iter().map(Shared::into_inner).collect()
     }
 
     /// Delivers these messages in order.
-    pub(super) fn arrive(&mut self, packets: impl IntoIterator<Item = Packet>) {
+    pub(super) fn deliver(&mut self, packets: impl IntoIterator<Item = Packet>) {
         for packet in packets {
             self.world.deliver(packet);
             self.world.check();
@@ -256,26 +256,26 @@ impl Stage {
     }
 
     /// Delivers all messages in flight and the messages that they cause, except over cut connections.
-    pub(super) fn arrive_all(&mut self) {
-        self.arrive_all_but(|_| false);
+    pub(super) fn deliver_all(&mut self) {
+        self.deliver_all_except(|_| false);
     }
 
     /// Delivers the same messages except those for which `is_held` returns true, and returns these.
-    pub(super) fn arrive_all_but(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+    pub(super) fn deliver_all_except(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let mut held = Vec::new();
         while !self.world.wire.is_empty() {
             let packet = self.world.wire.remove(0).into_inner();
             if is_held(&packet) {
                 held.push(packet);
-            } else if self.has_way(&packet) {
-                self.arrive([packet]);
+            } else if self.is_deliverable(&packet) {
+                self.deliver([packet]);
             }
         }
         held
     }
 
-    fn has_way(&self, packet: &Packet) -> bool {
-        let node = |place: usize| self.world.hosts[place].node.value();
+    fn is_deliverable(&self, packet: &Packet) -> bool {
+        let node = |host_index: usize| self.world.hosts[host_index].node.value();
         match packet {
             Packet::Fetch { from, to, .. } => !self.cut.contains(&(node(*from), node(*to))),
             Packet::Fetched { to, fetched, .. } => {
@@ -283,73 +283,73 @@ impl Stage {
                 let leader = self.world.leaders.get(&fetched.fetch.leader_epoch);
                 leader.is_none_or(|leader| !self.cut.contains(&(leader.value(), node(*to))))
             }
-            Packet::Alter(alteration) => !self.deaf.contains(&alteration.leader.value()),
-            Packet::Refused { to, .. } => !self.deaf.contains(&node(*to)),
+            Packet::Alter(alteration) => !self.without_metadata.contains(&alteration.leader.value()),
+            Packet::Refused { to, .. } => !self.without_metadata.contains(&node(*to)),
         }
     }
 
     /// Runs rounds in which all nodes except the `idle` ones apply metadata, sync and fetch, until nothing changes.
-    pub(super) fn flow_without(&mut self, idle: &[u64]) {
+    pub(super) fn run_rounds_without(&mut self, idle: &[u64]) {
         for _ in 0..ROUNDS {
             let places = 0..self.world.hosts.len();
-            let nodes = places.map(|place| self.world.hosts[place].node.value());
+            let nodes = places.map(|host_index| self.world.hosts[host_index].node.value());
             let busy: Vec<u64> = nodes.filter(|node| !idle.contains(node)).collect();
             for node in busy {
-                if !self.deaf.contains(&node) {
-                    self.hear(node);
+                if !self.without_metadata.contains(&node) {
+                    self.apply_metadata(node);
                 }
                 self.sync(node);
                 self.fetch(node);
             }
-            self.arrive_all();
+            self.deliver_all();
         }
     }
 
-    pub(super) fn flow(&mut self) {
-        self.flow_without(&[]);
+    pub(super) fn run_rounds(&mut self) {
+        self.run_rounds_without(&[]);
     }
 
     /// Lets time pass, in which all nodes except the `idle` ones do their work.
-    pub(super) fn pass_without(&mut self, time: Duration, idle: &[u64]) {
+    pub(super) fn run_for_without(&mut self, time: Duration, idle: &[u64]) {
         const STEP: Duration = Duration::from_millis(50);
         let mut left = time;
         while !left.is_zero() {
-            self.world.pass_time(STEP);
-            self.flow_without(idle);
+            self.world.advance_clock(STEP);
+            self.run_rounds_without(idle);
             left = left.saturating_sub(STEP);
         }
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
-        self.pass_without(time, &[]);
+    pub(super) fn run_for(&mut self, time: Duration) {
+        self.run_for_without(time, &[]);
     }
 
     /// Advances the clock at once.
     pub(super) fn jump(&mut self, time: Duration) {
-        self.world.pass_time(time);
+        self.world.advance_clock(time);
         self.world.check();
     }
 
     /// Lets a leader trim the log before an offset.
     pub(super) fn trim(&mut self, node: u64, start: u64) {
-        self.world.trim_to(place(node), start);
+        self.world.trim_to(host_index(node), start);
         self.world.check();
     }
 
     /// Returns the start of a node's log.
     pub(super) fn start_of(&self, node: u64) -> u64 {
-        self.world.hosts[place(node)].log.start
+        self.world.hosts[host_index(node)].log.start
     }
 
     pub(super) fn is_proposal(packet: &Packet) -> bool {
         matches!(packet, Packet::Alter(_))
     }
 
-    pub(super) fn is_answer(packet: &Packet) -> bool {
+    pub(super) fn is_response(packet: &Packet) -> bool {
         matches!(packet, Packet::Fetched { .. })
     }
 
     pub(super) fn is_fetch_of(packet: &Packet, node: u64) -> bool {
-        matches!(packet, Packet::Fetch { from, .. } if *from == place(node))
+        matches!(packet, Packet::Fetch { from, .. } if *from == host_index(node))
     }
 }
