@@ -1,14 +1,14 @@
 //! The file format of a backup.
 //!
 //! ```text
-//!   magic:8  format:4  │ length:8 checksum:8 piece │ length:8 checksum:8 piece │ …
+//!   magic:8  format:4  │ length:8 checksum:8 frame │ length:8 checksum:8 frame │ …
 //!
 //!   of a node:      Head  Part …  Database …  End
 //!   of a cluster:   OfCluster  Snapshot …  Entries …  Head  Database …  Part …  Copied  End
 //! ```
 //!
-//! The checksum of each piece also covers the previous piece, so a missing, repeated or reordered piece is detected.
-//! The last piece marks the end, so truncation is detected too.
+//! The checksum of each frame also covers the previous frame, so a missing, repeated or reordered frame is detected.
+//! The last frame marks the end, so truncation is detected too.
 //!
 //! Formats 1 and 2 are backups of a node in which one partition log follows another. In formats 3 and 4, the logs are
 //! interleaved, and the backup may be of a cluster. Formats 2 and 4 have a [state on disk](crate::state_machine::Stored).
@@ -36,7 +36,7 @@ pub const BACKUP_FORMAT: u32 = 1;
 const PART_BYTES: usize = 1024 * 1024;
 /// Approximate memory for a change without its records, in bytes.
 const CHANGE_BYTES: usize = 128;
-/// Maximum size of a piece, in bytes. A larger value means that the file is damaged.
+/// Maximum size of a frame, in bytes. A larger value means that the file is damaged.
 const FRAME_BYTES_MAX: u64 = 1 << 36;
 
 /// The properties that the number of a format stands for.
@@ -84,7 +84,7 @@ pub(crate) enum BackupFrame {
     Copied(BTreeSet<TopicId>, Vec<Gap>),
 }
 
-/// Writes the pieces of a backup, and collects changes into parts.
+/// Writes the frames of a backup, and collects changes into parts.
 pub(crate) struct Writer<W> {
     pub(crate) out: W,
     checksum: u64,
@@ -149,7 +149,7 @@ pub(super) fn record_bytes(change: &Change) -> usize {
     if let What::Append(batch) = &change.what { batch.records.len() } else { 0 }
 }
 
-/// Reads the pieces of a backup, and checks their checksums.
+/// Reads the frames of a backup, and checks their checksums.
 pub(super) struct Reader<R> {
     input: R,
     checksum: u64,

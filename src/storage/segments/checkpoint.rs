@@ -32,6 +32,7 @@ pub(super) const NAME: &str = "checkpoint";
 const TEMPORARY_NAME: &str = "checkpoint.new";
 /// Format of the file. Raise it when a type inside of `Replay` changes.
 const FORMAT: u64 = 1;
+const CHECKSUM_BYTES: usize = 8;
 /// Minimum number of segments between two checkpoints.
 pub(super) const INTERVAL_MIN: u64 = 2;
 /// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
@@ -69,10 +70,10 @@ pub(super) fn load(folder: &dyn AnyFolder, owner: u64, numbers: &[u64]) -> Optio
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
 pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
-    let mut bytes = vec![0; 8];
+    let mut bytes = vec![0; CHECKSUM_BYTES];
     codec::encode_into(replay, &mut bytes);
-    let checksum = xxh3_64_with_seed(&bytes[8..], FORMAT);
-    bytes[..8].copy_from_slice(&checksum.to_le_bytes());
+    let checksum = xxh3_64_with_seed(&bytes[CHECKSUM_BYTES..], FORMAT);
+    bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     let write = || -> io::Result<()> {
         let mut file = folder.create(TEMPORARY_NAME)?;
         file.write(0, &bytes)?;
@@ -100,7 +101,8 @@ fn advance(folder: &dyn AnyFolder, owner: u64, full: &[FullSegment], segments_ma
             break;
         }
         if written.is_gap() {
-            replay.apply_gap(number, &Gap::load(folder, "", number, owner).ok()??);
+            let Ok(Some(gap)) = Gap::load(folder, "", number, owner) else { return None };
+            replay.apply_gap(number, &gap);
             continue;
         }
         let mut content =

@@ -28,10 +28,36 @@ const BLOCK_BYTES: usize = 4096;
 pub(super) struct LoadedSegment {
     pub(super) segment: Segment,
     pub(super) bytes: Vec<u8>,
-    /// Offsets and right values of the bytes that were corrected. The file still has the wrong ones.
-    pub(super) corrections: Vec<(u64, u8)>,
-    /// Offset after the last record that was looked at, and its header.
-    previous: Option<(u64, RecordHeader)>,
+    /// The bytes that were corrected. The file still has the wrong ones.
+    pub(super) corrections: Vec<Correction>,
+    /// The last record that was read.
+    previous: Option<PreviousRecord>,
+}
+
+/// The correct value of a byte that is wrong in the file of a segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Correction {
+    pub(super) offset: u64,
+    pub(super) byte: u8,
+}
+
+#[derive(Clone, Copy)]
+struct PreviousRecord {
+    /// Offset after the record.
+    end: u64,
+    header: RecordHeader,
+}
+
+/// The fields of a header that tie a record to its predecessor.
+struct ChainLink {
+    serial: u64,
+    previous_checksum: u32,
+}
+
+impl ChainLink {
+    fn of(header: RecordHeader) -> ChainLink {
+        ChainLink { serial: header.serial, previous_checksum: header.previous_checksum }
+    }
 }
 
 /// A decoded record.
@@ -139,9 +165,11 @@ impl LoadedSegment {
         if actual == expected {
             return;
         }
-        let wrong =
-            (offset..).zip(actual.iter().zip(expected)).filter(|(_, (actual, expected))| actual != expected);
-        self.corrections.extend(wrong.map(|(at, (_, expected))| (at, *expected)));
+        for (position, (actual, expected)) in actual.iter().zip(expected).enumerate() {
+            if actual != expected {
+                self.corrections.push(Correction { offset: offset + to_u64(position), byte: *expected });
+            }
+        }
         actual.copy_from_slice(expected);
         let name = segment_name(self.segment.number);
         tracing::warn!(
@@ -155,31 +183,14 @@ impl LoadedSegment {
         let bytes = self.bytes.get(to_usize(offset)..)?;
         let damaged = RecordHeader::decode_any(bytes)?;
         let rest = &bytes[RECORD_HEADER_BYTES..];
-        let chains: Vec<(u64, u32)> = match self.previous {
-            Some((end, previous)) if end == offset => vec![(previous.serial + 1, previous.checksum)],
-            // The predecessor is in another segment, so only damage to one byte of these two fields can be undone.
-            _ if offset == SEGMENT_HEADER_BYTES => {
-                let with_byte = |(at, mask): (usize, u8)| {
-                    let mut bytes = damaged.encode();
-                    bytes[at] ^= mask;
-                    RecordHeader::decode_any(&bytes)
-                        .filter(|header| self.segment.is_valid_header(offset, *header))
-                };
-                let changes = CHAIN_BYTES.flat_map(|at| (1..=u8::MAX).map(move |mask| (at, mask)));
-                changes
-                    .filter_map(with_byte)
-                    .chain([damaged])
-                    .map(|candidate| (candidate.serial, candidate.previous_checksum))
-                    .collect()
-            }
-            _ => return None,
-        };
+        let links = self.possible_links(offset, damaged)?;
         let (record, used): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
-        let body = rest.get(..used.checked_add(to_usize(logs::payload_bytes(record.logs())))?)?;
+        let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
+        let body = rest.get(..used.checked_add(payload_bytes)?)?;
         let next = self.header(offset + record_bytes(body.len()));
-        let mut candidates = chains.into_iter().map(|(serial, previous_checksum)| {
-            self.segment.header_of(offset, serial, previous_checksum, body)
-        });
+        let mut candidates = links
+            .into_iter()
+            .map(|link| self.segment.header_of(offset, link.serial, link.previous_checksum, body));
         // A header that continues a known predecessor is not stale.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let header = candidates.find(|candidate| {
@@ -191,6 +202,33 @@ impl LoadedSegment {
         Some(header)
     }
 
+    /// Returns the links that the damaged header at `offset` may have had, or `None` if no record must begin there.
+    fn possible_links(&self, offset: u64, damaged: RecordHeader) -> Option<Vec<ChainLink>> {
+        if let Some(PreviousRecord { end, header }) = self.previous
+            && end == offset
+        {
+            return Some(vec![ChainLink { serial: header.serial + 1, previous_checksum: header.checksum }]);
+        }
+        if offset != SEGMENT_HEADER_BYTES {
+            return None;
+        }
+        // The predecessor is in another segment, so only damage to one byte of the link can be undone.
+        let mut links = Vec::new();
+        for position in CHAIN_BYTES {
+            for mask in 1..=u8::MAX {
+                let mut bytes = damaged.encode();
+                bytes[position] ^= mask;
+                if let Some(header) = RecordHeader::decode_any(&bytes)
+                    && self.segment.is_valid_header(offset, header)
+                {
+                    links.push(ChainLink::of(header));
+                }
+            }
+        }
+        links.push(ChainLink::of(damaged));
+        Some(links)
+    }
+
     pub(super) fn length(&self) -> u64 {
         to_u64(self.bytes.len())
     }
@@ -198,7 +236,7 @@ impl LoadedSegment {
     /// Returns the header of the record at `offset`, if the whole record is valid.
     pub(super) fn record(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.header(offset).or_else(|| self.rebuild_header(offset))?;
-        self.previous = Some((offset + record_bytes(header.length), header));
+        self.previous = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
         let is_valid = self.segment.is_valid_body(offset, header, self.body(offset, header))
             || self.correct(offset, header);
         is_valid.then_some(header)
@@ -218,7 +256,7 @@ impl LoadedSegment {
     pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
-        let payloads = decoded.changes().filter_map(|change| Some(change.batch()?.1.records));
+        let payloads = decoded.changes().filter_map(|change| change.batch().map(|(_, entry)| entry.records));
         let is_damaged = |payload: &PayloadLocation| {
             payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
         };
@@ -288,7 +326,7 @@ impl LoadedSegment {
         let name = segment_name(self.segment.number);
         tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
         metrics::counter!("rivven_damage_found_total").increment(1);
-        self.corrections.push((to_u64(byte), self.bytes[byte]));
+        self.corrections.push(Correction { offset: to_u64(byte), byte: self.bytes[byte] });
         true
     }
 
@@ -325,7 +363,7 @@ pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner: u64) -> O
 /// them at its own place.
 pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64) -> bool {
     let length = content.length();
-    let aligned = to_usize(ALIGNMENT);
+
     let offsets = OffsetFinder::new(&content.segment);
     let is_later = |at: u64| {
         let bytes = &content.bytes[to_usize(at)..];
@@ -340,7 +378,7 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
     };
     // A write that has replaced the first record can begin in the padding of the segment's header.
     let from = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
-    (from..length).step_by(aligned).any(is_later)
+    (from..length).step_by(to_usize(ALIGNMENT)).any(is_later)
 }
 
 /// Reads a whole file with `read`.

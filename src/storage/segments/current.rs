@@ -76,10 +76,16 @@ impl CurrentSegment {
         file.sync()?;
         folder.rename(temporary_name, &segment_name(segment.number))?;
         folder.sync()?;
-        let records_start = SEGMENT_HEADER_BYTES;
-        let end = SEGMENT_HEADER_BYTES;
-        let highest_index = 0;
-        Ok(CurrentSegment { file, segment, length, records_start, end, serial, checksum, highest_index })
+        Ok(CurrentSegment {
+            file,
+            segment,
+            length,
+            records_start: SEGMENT_HEADER_BYTES,
+            end: SEGMENT_HEADER_BYTES,
+            serial,
+            checksum,
+            highest_index: 0,
+        })
     }
 
     /// Returns whether a crash has left this segment without its state. Only the earlier segments have the state then.
@@ -127,7 +133,7 @@ impl CurrentSegment {
     }
 }
 
-/// The segment that is being emptied.
+/// The progress of moving the live batches out of one segment.
 #[derive(Debug, Default)]
 pub(super) struct Mover {
     pub(super) segment: u64,

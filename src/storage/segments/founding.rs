@@ -19,8 +19,10 @@ pub(crate) fn has_unused_store(folder: &dyn AnyFolder) -> bool {
     }
 }
 
+/// Returns whether the first segment has at most the founding record, or `None` if it cannot be read.
 fn is_unused(folder: &dyn AnyFolder) -> Option<bool> {
-    let owner = Segment::decode(&read_file(folder, &segment_name(1), Bytes::read).ok()?).ok()?.owner;
+    let bytes = read_file(folder, &segment_name(1), Bytes::read).ok()?;
+    let owner = Segment::decode(&bytes).ok()?.owner;
     let mut content = LoadedSegment::load(folder, 1, owner).ok()?;
     let Some(first) = content.decode_despite_damaged_payload(SEGMENT_HEADER_BYTES) else {
         return Some(!has_later_record(&content, SEGMENT_HEADER_BYTES, 0));

@@ -50,12 +50,13 @@ impl Gap {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(SegmentError::System)?,
         };
-        let is_sound = |(sum, body): &(&[u8; 8], &[u8])| **sum == checksum(body, number, owner);
-        let gap =
-            bytes.split_first_chunk().filter(is_sound).and_then(|(_, body)| codec::decode_state(body).ok());
-        gap.map(Some).ok_or_else(|| {
-            SegmentError::Body(format!("the checksum of its {GAP_SUFFIX} file does not match"))
-        })
+        if let Some((stored_checksum, body)) = bytes.split_first_chunk()
+            && *stored_checksum == checksum(body, number, owner)
+            && let Ok(gap) = codec::decode_state(body)
+        {
+            return Ok(Some(gap));
+        }
+        Err(SegmentError::Body(format!("the checksum of its {GAP_SUFFIX} file does not match")))
     }
 
     /// Returns the change that removes from a log what no longer counts.

@@ -16,7 +16,9 @@ impl SegmentLog {
         if self.current.lacks_state() {
             return Ok(());
         }
-        while let Some(number) = self.scrub.next_to_replace().filter(|_| self.mover.is_idle()) {
+        while self.mover.is_idle()
+            && let Some(number) = self.scrub.next_to_replace()
+        {
             if self.needs_snapshot(number) || number == self.current.segment.number {
                 break;
             }
@@ -88,6 +90,9 @@ impl SegmentLog {
         } else {
             self.folder.remove(&segment_name(number))
         };
-        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Index of the segments that contain each part of a partition's log.
 //!
 //! ```text
-//!   log of a partition    0 ─── segment 3 ─── 410 ─ segment 4 ─ 598 ─── segment 7 ─── 912      stretches
+//!   log of a partition    0 ─── segment 3 ─── 410 ─ segment 4 ─ 598 ─── segment 7 ─── 912      extents
 //!   segment 4             positions of its batches: see `positions`
 //! ```
 //!
@@ -57,6 +57,13 @@ struct LiveData {
     bytes: u64,
 }
 
+/// The result of [`Index::live_bytes`].
+#[derive(Debug, Eq, PartialEq)]
+pub(super) struct LiveBytes {
+    pub(super) up_to_last: u64,
+    pub(super) total: u64,
+}
+
 impl LogExtent {
     fn of(entry: &Entry<PayloadLocation>) -> LogExtent {
         let bytes = u64::from(entry.length) + BATCH_OVERHEAD_BYTES;
@@ -110,7 +117,7 @@ impl Index {
         self.live.range(..first).next().is_none() && self.logs.values().all(is_complete)
     }
 
-    /// Returns whether the live data of each segment is the sum of its stretches.
+    /// Returns whether the live data of each segment is the sum of its extents.
     pub(super) fn adds_up(&self) -> bool {
         let mut sums = SortedMap::<u64, LiveData>::new();
         for (_, extent) in self.all_extents() {
@@ -209,8 +216,12 @@ impl Index {
         let new = LogExtent { first: from, ..LogExtent::of(entry) };
         // At a start, the earlier place of the batch may be in a segment that was released.
         let is_known = log.extents.get(position).is_some_and(|old| old.first <= from);
-        let old = is_known.then(|| log.extents.remove(position)).flatten();
-        let old = old.inspect(|old| subtract_live(&mut self.live, old)).unwrap_or(new);
+        let old = if is_known && let Some(old) = log.extents.remove(position) {
+            subtract_live(&mut self.live, &old);
+            old
+        } else {
+            new
+        };
         let before = old.between(old.first, from);
         // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
         let after = LogExtent {
@@ -219,11 +230,12 @@ impl Index {
         };
         let mut next = position;
         for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
-            let joins = |last: &&mut LogExtent| last.continues_with(&part);
-            let last = next.checked_sub(1).and_then(|last| log.extents.get_mut(last)).filter(joins);
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
-            if let Some(last) = last {
+            if next > 0
+                && let Some(last) = log.extents.get_mut(next - 1)
+                && last.continues_with(&part)
+            {
                 last.end = part.end;
                 last.bytes += part.bytes;
             } else {
@@ -281,10 +293,14 @@ impl Index {
     }
 
     /// Returns the live bytes in the segments up to `last`, and in all segments.
-    pub(super) fn live_bytes(&self, last: u64) -> (u64, u64) {
-        let bytes = |(_, live): (&u64, &LiveData)| live.bytes;
-        let first: u64 = self.live.range(..=last).map(bytes).sum();
-        (first, first + self.live.range(last + 1..).map(bytes).sum::<u64>())
+    pub(super) fn live_bytes(&self, last: u64) -> LiveBytes {
+        let up_to_last: u64 = self.live.range(..=last).map(|(_, live)| live.bytes).sum();
+        let after_last: u64 = self.live.range(last + 1..).map(|(_, live)| live.bytes).sum();
+        LiveBytes { up_to_last, total: up_to_last + after_last }
+    }
+
+    pub(super) fn total_live_bytes(&self) -> u64 {
+        self.live.values().map(|live| live.bytes).sum()
     }
 }
 
@@ -311,6 +327,7 @@ impl Log {
     }
 }
 
+/// Adds what remains of an extent to the live data of its segment. Returns it, unless it is empty.
 fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option<LogExtent> {
     if remainder.is_empty() {
         return None;
@@ -321,7 +338,7 @@ fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option
     Some(remainder)
 }
 
-/// Subtracts a removed stretch from the live data of its segment.
+/// Subtracts a removed extent from the live data of its segment.
 fn subtract_live(live: &mut SortedMap<u64, LiveData>, removed: &LogExtent) {
     let Some(segment) = live.get_mut(&removed.segment) else { return };
     segment.extents -= 1;
@@ -388,6 +405,6 @@ mod tests {
         index.change(LOG, &What::Truncate(Offset::new(495)));
         assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
         index.change(LOG, &What::Remove);
-        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, (0, 0)));
+        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, LiveBytes { up_to_last: 0, total: 0 }));
     }
 }

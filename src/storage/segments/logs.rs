@@ -5,7 +5,7 @@
 //! that each can be read on its own:
 //!
 //! ```text
-//!   record:  header │ state of Raft, entries, heads of batches │ seal │ payload │ payload │ …
+//!   record:  header │ state of Raft, entries, headers of batches │ seal │ payload │ payload │ …
 //! ```
 //!
 //! The checksum in the header covers the payloads too. The *seal* is a second checksum of what precedes it, so that a damaged
@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::WallSeconds;
 use crate::partition::log::{self, Entry, Logs, What};
 use crate::partition::replica::io::{Batch, Stamp};
@@ -61,8 +62,9 @@ impl PayloadLocation {
 
     /// Returns the bytes that the payload takes in its segment.
     pub(super) fn range(&self) -> Range<usize> {
-        let [first, end] = [self.at, self.at + u64::from(self.length)].map(usize::try_from);
-        first.unwrap_or(usize::MAX)..end.unwrap_or(usize::MAX)
+        let start = usize::try_from(self.at).unwrap_or(usize::MAX);
+        let end = usize::try_from(self.at + u64::from(self.length)).unwrap_or(usize::MAX);
+        start..end
     }
 }
 
@@ -151,12 +153,14 @@ impl LogWrites {
         self.payloads.push(batch.records);
     }
 
-    /// Ends the changes with the room for a seal, if they have payloads. Returns whether they have.
+    /// Ends the changes with the space for a seal, if they have payloads. Returns whether they have.
     pub(super) fn reserve_seal(&mut self) -> bool {
+        if self.payloads.is_empty() {
+            return false;
+        }
         let operation = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
-        let has_payloads = !self.payloads.is_empty();
-        self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL_PARTITION, operation }));
-        has_payloads
+        self.records.push(LogRecord { partition: SEAL_PARTITION, operation });
+        true
     }
 
     /// Returns the payloads, in the order of their batches.
@@ -193,8 +197,22 @@ pub(super) fn has_seal(records: &[LogRecord]) -> bool {
     records.last().is_some_and(|last| last.partition == SEAL_PARTITION)
 }
 
+/// Returns the seal for these bytes. Its highest bit is set, so that its encoding always has [`SEAL_BYTES`].
 fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
     codec::encode(&(xxh3_64_with_seed(covered, serial) | 1 << 63))
+}
+
+/// Returns the batch without a payload that stands for lost records.
+pub(super) fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Batch {
+    let count = saturating_u32(offsets.end.value() - offsets.start.value());
+    Batch {
+        first: offsets.start,
+        epoch,
+        count,
+        stamp: None,
+        time: WallSeconds::UNKNOWN,
+        records: Bytes::new(),
+    }
 }
 
 /// Returns the length of the payloads that belong to these changes, in bytes.

@@ -134,9 +134,9 @@ struct SegmentLog {
     checkpoints: Checkpoints,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
     last_compaction_segment: u64,
-    /// Whether the disk had no room for the last new file.
+    /// Whether the disk had no space for the last new file.
     is_out_of_space: bool,
-    /// Whether the log has reported a full disk, and has not found room since.
+    /// Whether the log has reported a full disk, and has not found space since.
     has_reported_full: bool,
     /// Whether the node measures the space, and so stops writing records by itself.
     is_measured: bool,
@@ -154,8 +154,8 @@ struct SegmentLog {
     mover: Mover,
     scrub: Scrub,
     scrub_ahead: ScrubAhead,
-    /// Open file of the full segment that was read last, with its number.
-    reader: Option<(u64, File)>,
+    /// The full segment that was read last.
+    last_read: Option<OpenSegment>,
     /// Buffer for the next record, kept to reuse its memory.
     buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
@@ -163,6 +163,12 @@ struct SegmentLog {
     /// Number of reads that have met damage in a segment whose positions were cached.
     failed_reads: u64,
     corrected_bits: usize,
+}
+
+/// The open file of a full segment.
+struct OpenSegment {
+    number: u64,
+    file: File,
 }
 
 impl SegmentLog {
@@ -216,26 +222,33 @@ impl SegmentLog {
             position_cache: PositionCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
             mover: Mover::default(),
             scrub,
-            reader: None,
+            last_read: None,
             buffer: Vec::new(),
             is_confirmed: false,
             failed_reads: 0,
             corrected_bits: recovered.corrected_bits,
         };
         storage.position_cache.add_current(storage.current.segment.number, recovered.positions);
-        let missing = storage.missing_space().map_err(|error| storage.storage_error(&error))?;
-        if missing.is_some() {
-            storage.snapshots.remove_obsolete().map_err(|error| storage.storage_error(&error))?;
-        }
-        let lacks_snapshot =
-            storage.snapshots.has_disk_full_marker().map_err(|error| storage.storage_error(&error))?;
-        let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
+        let room = storage
+            .check_space_at_start(replay.awaiting_snapshot)
+            .map_err(|error| storage.storage_error(&error))?;
+        let is_disk_full = room.missing.is_some() || room.lacks_snapshot;
         let mut logs = logs.with_room(room).with_damage(recovered.damage.map(|error| error.to_string()));
-        if missing.is_some() || lacks_snapshot {
+        if is_disk_full {
             logs.room_for_entries = storage.room_for_entries();
         }
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
+    }
+
+    /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
+    fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
+        let missing = self.missing_space()?;
+        if missing.is_some() {
+            self.snapshots.remove_obsolete()?;
+        }
+        let lacks_snapshot = self.snapshots.has_disk_full_marker()?;
+        Ok(Room { awaiting_snapshot, missing, lacks_snapshot })
     }
 
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
@@ -303,11 +316,9 @@ impl SegmentLog {
                 self.snapshots.remove_obsolete()?;
             }
         }
-        if has_written_state
-            || has_emptied_segment
-            || is_compacted
-            || logs::may_delete_batches(&log_writes.records)
-        {
+        let may_have_dead_segment =
+            has_emptied_segment || is_compacted || logs::may_delete_batches(&log_writes.records);
+        if has_written_state || may_have_dead_segment {
             self.free_segments()?;
         }
         if has_written_state && self.index.partitions().next().is_some() {
@@ -339,8 +350,15 @@ impl SegmentLog {
         let lacks_state = self.current.lacks_state();
         let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         let has_holes = self.scrub.has_holes(self.current.segment.number);
-        let must_rotate = !self.is_out_of_space
-            && (has_holes || (self.displaces_trailer(needed, batches) && self.ensure_spares(0)?));
+        let must_rotate = if self.is_out_of_space {
+            false
+        } else if has_holes {
+            true
+        } else if self.displaces_trailer(needed, batches) {
+            self.ensure_spares(0)?
+        } else {
+            false
+        };
         if !lacks_state && !must_rotate && self.current.end + needed <= self.current.length {
             return Ok(false);
         }
@@ -366,22 +384,20 @@ impl SegmentLog {
         let CurrentSegment { length, records_start, end, .. } = self.current;
         let positions = self.position_cache.get(self.current.segment.number);
         let trailer = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batches)));
-        records_start < end
-            && needed <= length / 4
-            && (end + needed..end + needed + trailer).contains(&length)
+        let has_records = records_start < end;
+        let fits_only_without_trailer = (end + needed..end + needed + trailer).contains(&length);
+        has_records && needed <= length / 4 && fits_only_without_trailer
     }
 
-    /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no room.
+    /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no space.
     fn write_trailer(&mut self) -> io::Result<()> {
         let full = self.current.as_full();
-        let is_useful = |positions: &&BatchPositions| {
-            positions.trailer_bytes(0) > 0 && !positions.has_damage && positions.corrections.is_empty()
-        };
-        let positions = self.position_cache.get(full.number).filter(is_useful);
-        let Some((at, bytes)) = positions.and_then(|positions| trailer::encode(positions, self.owner, &full))
-        else {
+        let Some(positions) = self.position_cache.get(full.number) else { return Ok(()) };
+        let has_batches = positions.trailer_bytes(0) > 0;
+        if !has_batches || positions.has_damage || !positions.corrections.is_empty() {
             return Ok(());
-        };
+        }
+        let Some((at, bytes)) = trailer::encode(positions, self.owner, &full) else { return Ok(()) };
         self.current.file.write(at, &bytes)?;
         self.current.file.sync()
     }
@@ -392,15 +408,16 @@ impl SegmentLog {
         codec::encode_into(record, &mut self.buffer);
     }
 
-    /// Begins the next segment with the state in the buffer, and with room for `needed` bytes.
+    /// Begins the next segment with the state in the buffer, and with space for `needed` bytes.
     fn rotate(&mut self, needed: u64) -> io::Result<()> {
         self.write_trailer()?;
         let segment = Segment { number: self.current.segment.number + 1, salt: self.salt, owner: self.owner };
         let length = self.segment_bytes.max(SEGMENT_HEADER_BYTES + needed);
-        let spare = self.spares.take(length).or_else(|| {
+        let mut spare = self.spares.take(length);
+        if spare.is_none() {
             self.preallocator.wait();
-            self.spares.take(length)
-        });
+            spare = self.spares.take(length);
+        }
         let next = CurrentSegment::start(
             &*self.folder,
             segment,
@@ -456,9 +473,14 @@ impl State {
 
 impl Storage for SegmentLog {
     fn recover(&mut self) -> Result<Durable, StorageError> {
+        if let Some(durable) = self.recovered.take() {
+            return Ok(durable);
+        }
         // A restore recovers its target, which the caller may have checked before.
-        let is_empty = self.state == State::default() && self.index.live_bytes(0).1 == 0;
-        self.recovered.take().or_else(|| is_empty.then(Durable::default)).ok_or_else(|| StorageError::Open {
+        if self.state == State::default() && self.index.total_live_bytes() == 0 {
+            return Ok(Durable::default());
+        }
+        Err(StorageError::Open {
             place: self.folder.place(),
             reason: "its state was already recovered; use the result of the first `recover` or of \
                      `open_or_quarantine`, or open the store again"
@@ -476,9 +498,8 @@ impl Storage for SegmentLog {
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let outcome = self.read_batches(read);
-        if let (Err(_) | Ok(Err(_)), Some(extent)) =
-            (&outcome, self.index.extents(read.partition, read.from).next())
-        {
+        let has_failed = !matches!(outcome, Ok(Ok(_)));
+        if has_failed && let Some(extent) = self.index.extents(read.partition, read.from).next() {
             self.scrub.mark_suspect(extent.segment);
         }
         let batches = outcome.map_err(|error| self.storage_error(&error))?;

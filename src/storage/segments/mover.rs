@@ -5,16 +5,13 @@
 
 use std::io;
 
-use bytes::Bytes;
-
 use super::SegmentLog;
 use super::current::Mover;
-use super::logs::LogWrites;
+use super::logs::{LogWrites, placeholder};
+use super::recovery::lost_records_error;
 use crate::base::id::Offset;
-use crate::base::primitives::{saturating_u32, to_usize};
-use crate::base::time::WallSeconds;
+use crate::base::primitives::to_usize;
 use crate::partition::log::Read;
-use crate::partition::replica::io::Batch;
 
 /// Number of bytes after which a write batch moves no further batches of records.
 const MOVED_BYTES_PER_WRITE: usize = 256 * 1024;
@@ -33,7 +30,7 @@ impl SegmentLog {
             return Ok(false);
         }
         let mut moved = LogWrites::default();
-        // A write that exceeds a segment needs a new file, for which a full disk has no room.
+        // A write that exceeds a segment needs a new file, for which a full disk has no space.
         let mut bytes = MOVED_BYTES_PER_WRITE.min(to_usize(self.segment_bytes / 2));
         while bytes > 0
             && let Some((partition, mut from)) = self.mover.pending.pop_front()
@@ -42,18 +39,14 @@ impl SegmentLog {
                 self.index.extents(partition, from).find(|extent| extent.segment == self.mover.segment);
             let Some(extent) = extent else { continue };
             let read = Read { partition, from: from.max(extent.first), until: extent.end, bytes };
-            let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
-                let count = saturating_u32(lost.end.value() - lost.start.value());
-                let first = lost.start;
-                let epoch = extent.epoch;
-                let time = WallSeconds::UNKNOWN;
-                tracing::error!(
-                    "{}",
-                    super::recovery::lost_records_error(self.folder.place(), partition, lost)
-                );
-                self.mover.is_damaged |= self.position_cache.has_damage(extent.segment);
-                vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
-            });
+            let batches = match self.read_batches(&read)? {
+                Ok(batches) => batches,
+                Err(lost) => {
+                    tracing::error!("{}", lost_records_error(self.folder.place(), partition, lost.clone()));
+                    self.mover.is_damaged |= self.position_cache.has_damage(extent.segment);
+                    vec![placeholder(lost, extent.epoch)]
+                }
+            };
             for batch in batches {
                 from = batch.end();
                 bytes = bytes.saturating_sub(batch.records.len());

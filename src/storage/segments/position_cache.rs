@@ -22,12 +22,28 @@ const SECTIONS_SHARE: usize = 8;
 /// Batch positions of recently read segments.
 #[derive(Debug)]
 pub(super) struct PositionCache {
-    /// Positions in each segment, with the time of the last read.
-    segments: SortedMap<u64, (u64, BatchPositions)>,
-    /// Positions of single partitions from [trailers](super::trailer), the oldest first.
-    sections: VecDeque<(u64, PartitionId, BatchPositions)>,
+    /// Positions of all batches, by segment.
+    segments: SortedMap<u64, CachedSegment>,
+    /// The oldest comes first.
+    sections: VecDeque<CachedSection>,
+    /// Number of lookups so far.
     clock: u64,
     bytes_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct CachedSegment {
+    /// The cache's clock at the last lookup.
+    last_used: u64,
+    positions: BatchPositions,
+}
+
+/// Positions of one partition's batches, from the [trailer](super::trailer) of a segment.
+#[derive(Debug)]
+struct CachedSection {
+    segment: u64,
+    partition: PartitionId,
+    positions: BatchPositions,
 }
 
 impl PositionCache {
@@ -37,7 +53,7 @@ impl PositionCache {
 
     /// Adds the segment that receives records from now on. It is not evicted, because its trailer is yet to be written.
     pub(super) fn add_current(&mut self, segment: u64, positions: BatchPositions) {
-        self.segments.insert(segment, (self.clock, positions));
+        self.segments.insert(segment, CachedSegment { last_used: self.clock, positions });
         self.evict(segment);
     }
 
@@ -48,36 +64,39 @@ impl PositionCache {
         entry: &Entry<PayloadLocation>,
         payload: &[u8],
     ) {
-        if let Some((_, positions)) = self.segments.get_mut(&entry.records.segment) {
-            positions.add_batch(partition, entry, payload);
+        if let Some(cached) = self.segments.get_mut(&entry.records.segment) {
+            cached.positions.add_batch(partition, entry, payload);
         }
     }
 
     /// Forgets a segment.
     pub(super) fn remove(&mut self, segment: u64) {
         self.segments.remove(&segment);
-        self.sections.retain(|(number, ..)| *number != segment);
+        self.sections.retain(|section| section.segment != segment);
     }
 
     /// Returns the positions of all batches in a segment, if they are cached.
     pub(super) fn get(&self, segment: u64) -> Option<&BatchPositions> {
-        self.segments.get(&segment).map(|(_, positions)| positions)
+        self.segments.get(&segment).map(|cached| &cached.positions)
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, if they are cached.
     pub(super) fn section(&self, segment: u64, partition: PartitionId) -> Option<&BatchPositions> {
-        let found = self.sections.iter().find(|(number, id, _)| *number == segment && *id == partition);
-        found.map(|(.., positions)| positions)
+        let section = self
+            .sections
+            .iter()
+            .find(|section| section.segment == segment && section.partition == partition)?;
+        Some(&section.positions)
     }
 
     pub(super) fn add_section(&mut self, segment: u64, partition: PartitionId, positions: BatchPositions) {
-        let mut bytes: usize = self.sections.iter().map(|(.., positions)| positions.bytes()).sum();
+        let mut bytes: usize = self.sections.iter().map(|section| section.positions.bytes()).sum();
         while (self.sections.len() >= SECTIONS_MAX || bytes > self.bytes_max / SECTIONS_SHARE)
-            && let Some((.., oldest)) = self.sections.pop_front()
+            && let Some(oldest) = self.sections.pop_front()
         {
-            bytes -= oldest.bytes();
+            bytes -= oldest.positions.bytes();
         }
-        self.sections.push_back((segment, partition, positions));
+        self.sections.push_back(CachedSection { segment, partition, positions });
     }
 
     pub(super) fn contains(&self, segment: u64) -> bool {
@@ -100,26 +119,26 @@ impl PositionCache {
         self.clock += 1;
         if !self.contains(segment) {
             let positions = scan(folder, owner, full)?;
-            self.segments.insert(segment, (self.clock, positions));
+            self.segments.insert(segment, CachedSegment { last_used: self.clock, positions });
             self.evict(segment);
         }
-        let (time, positions) = self.segments.entry(segment).or_default();
-        *time = self.clock;
-        Ok(positions)
+        let cached = self.segments.entry(segment).or_default();
+        cached.last_used = self.clock;
+        Ok(&cached.positions)
     }
 
     /// Evicts the least recently read segments until the cache fits, but never `pinned` or the newest one.
     fn evict(&mut self, pinned: u64) {
-        let bytes = |all: &SortedMap<u64, (u64, BatchPositions)>| {
-            all.values().map(|(_, positions)| positions.bytes()).sum::<usize>()
-        };
-        let mut cached_bytes = bytes(&self.segments);
+        let mut cached_bytes: usize = self.segments.values().map(|cached| cached.positions.bytes()).sum();
+        let newest = self.segments.keys().next_back().copied();
         while cached_bytes > self.bytes_max {
-            let others = self.segments.iter().rev().skip(1).rev().filter(|(segment, _)| **segment != pinned);
-            let Some(oldest) = others.min_by_key(|(_, (time, _))| *time).map(|(segment, _)| *segment) else {
+            let candidates =
+                self.segments.iter().filter(|(segment, _)| **segment != pinned && Some(**segment) != newest);
+            let Some((&oldest, cached)) = candidates.min_by_key(|(_, cached)| cached.last_used) else {
                 break;
             };
-            cached_bytes -= self.segments.remove(&oldest).map_or(0, |(_, positions)| positions.bytes());
+            cached_bytes -= cached.positions.bytes();
+            self.segments.remove(&oldest);
         }
         metrics::gauge!("rivven_record_index_bytes")
             .set(u32::try_from(cached_bytes).map_or(f64::MAX, f64::from));

@@ -8,10 +8,12 @@ use core::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::content::Correction;
 use super::index::LogExtent;
 use super::logs::{Fingerprint, PayloadLocation};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 use crate::partition::log::Entry;
@@ -33,8 +35,8 @@ pub(super) struct BatchPositions {
     bytes: usize,
     /// Upper bound on their size in a trailer, in bytes.
     stored_bytes: usize,
-    /// Offsets and right values of bytes that are wrong in the file.
-    pub(super) corrections: Vec<(u64, u8)>,
+    /// The bytes that are wrong in the file.
+    pub(super) corrections: Vec<Correction>,
     /// Whether some records of the segment are invalid.
     pub(super) has_damage: bool,
     /// Whether that damage is not confined to payloads, or the disk cannot read a part of the file.
@@ -53,11 +55,21 @@ struct Block {
     encoded: Vec<u8>,
 }
 
-/// Number of records, stamp and time of a batch, and the length, offset and fingerprint of its payload.
-type PackedPosition = (u32, Option<Stamp>, WallSeconds, u32, u64, Fingerprint);
+/// A batch in a [`Block`], which supplies its first offset and its epoch.
+#[derive(Deserialize, Serialize)]
+struct PackedPosition {
+    /// Number of records.
+    count: u32,
+    stamp: Option<Stamp>,
+    time: WallSeconds,
+    /// Length of the payload, and its offset in the segment.
+    length: u32,
+    at: u64,
+    fingerprint: Fingerprint,
+}
 
 impl BatchPositions {
-    /// Returns some consecutive batches of a stretch, from the one that contains `from`. Returns none if that one is missing.
+    /// Returns some consecutive batches of an extent, from the one that contains `from`. Returns none if that one is missing.
     pub(super) fn find(
         &self,
         partition: PartitionId,
@@ -81,14 +93,16 @@ impl BatchPositions {
         later.fold(extent.end, Offset::min)
     }
 
-    /// Returns the offsets in a stretch whose batches are missing or have no payload.
+    /// Returns the offsets in an extent whose batches are missing or have no payload.
     pub(super) fn lost(&self, partition: PartitionId, extent: &LogExtent) -> Vec<Range<Offset>> {
         let mut lost = Vec::new();
         let mut from = extent.first;
         while from < extent.end {
             let batches = self.find(partition, extent, from);
             let end = batches.last().map_or_else(|| self.end_of_gap(partition, extent, from), Entry::end);
-            lost.extend(batches.is_empty().then_some(from..end));
+            if batches.is_empty() {
+                lost.push(from..end);
+            }
             let placeholders = batches.iter().filter(|entry| entry.length == 0);
             lost.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
             from = end;
@@ -96,7 +110,7 @@ impl BatchPositions {
         lost
     }
 
-    /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
+    /// Returns the blocks that can belong to an extent. One of another epoch was truncated, even if the record that did so is
     /// lost.
     fn blocks_of(
         &self,
@@ -143,7 +157,7 @@ impl BatchPositions {
         self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
         let continues =
-            |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;
+            |last: &mut Block| last.end == first && last.epoch == epoch && last.encoded.len() < BLOCK_BYTES;
         let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
             self.bytes += EMPTY_BLOCK_BYTES;
             self.stored_bytes += STORED_BLOCK_BYTES_MAX;
@@ -151,7 +165,14 @@ impl BatchPositions {
         });
         let capacity_before = block.encoded.capacity();
         let length_before = block.encoded.len();
-        let packed: PackedPosition = (count, stamp, time, length, records.at, Fingerprint::of(payload));
+        let packed = PackedPosition {
+            count,
+            stamp,
+            time,
+            length,
+            at: records.at,
+            fingerprint: Fingerprint::of(payload),
+        };
         codec::encode_into(&packed, &mut block.encoded);
         self.bytes += block.encoded.capacity() - capacity_before;
         self.stored_bytes += block.encoded.len() - length_before;
@@ -167,9 +188,9 @@ impl Block {
         let mut rest = &self.encoded[..];
         let mut batches = Vec::new();
         while first < end.min(self.end) {
-            let ((count, stamp, time, length, at, fingerprint), used) =
-                codec::decode_prefix::<PackedPosition>(rest).expect("it was encoded here");
-            let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
+            let (packed, used) = codec::decode_prefix(rest).expect("it was encoded here");
+            let PackedPosition { count, stamp, time, length, at, fingerprint } = packed;
+            let count = count.min(saturating_u32(end.value() - first.value()));
             let records = PayloadLocation { segment, at, length, fingerprint };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
             first = entry.end();

@@ -11,7 +11,7 @@ use super::folder::AnyFile;
 use super::logs::{Fingerprint, PayloadLocation};
 use super::positions::BatchPositions;
 use super::spares::segment_name;
-use super::{SegmentLog, trailer};
+use super::{OpenSegment, SegmentLog, trailer};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
@@ -59,8 +59,9 @@ impl SegmentLog {
         metrics::counter!("rivven_damage_found_total").increment(1);
         let positions = self.positions(extent.segment)?;
         let damaged_end = positions.find(read.partition, &extent, read.from).first().map(Entry::end);
-        Ok(Err(read.from
-            ..damaged_end.unwrap_or_else(|| positions.end_of_gap(read.partition, &extent, read.from))))
+        let lost_end =
+            damaged_end.unwrap_or_else(|| positions.end_of_gap(read.partition, &extent, read.from));
+        Ok(Err(read.from..lost_end))
     }
 
     /// Reads batches, up to the first one that is damaged. Does not look for the cause.
@@ -125,15 +126,17 @@ impl SegmentLog {
 
     /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
     fn read_payloads(&mut self, adjacent: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
-        let (first, last) = adjacent.first().zip(adjacent.last()).expect("a chunk is not empty");
+        let first = adjacent.first().expect("a chunk is not empty");
+        let last = adjacent.last().expect("a chunk is not empty");
         let PayloadLocation { segment, at, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(at)];
         read_zeroing_lost(self.file(segment)?, at, &mut bytes)?;
-        for (offset, corrected) in
-            self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
+        for correction in self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
         {
-            if let Some(byte) = offset.checked_sub(at).and_then(|within| bytes.get_mut(to_usize(within))) {
-                *byte = *corrected;
+            if let Some(within) = correction.offset.checked_sub(at)
+                && let Some(byte) = bytes.get_mut(to_usize(within))
+            {
+                *byte = correction.byte;
             }
         }
         let mut length = 0;
@@ -149,11 +152,13 @@ impl SegmentLog {
         if segment == self.current.segment.number {
             return Ok(&*self.current.file);
         }
-        let file = match self.reader.take() {
-            Some((open, file)) if open == segment => file,
-            Some(_) | None => self.folder.open(&segment_name(segment))?,
+        let open = match self.last_read.take() {
+            Some(open) if open.number == segment => open,
+            Some(_) | None => {
+                OpenSegment { number: segment, file: self.folder.open(&segment_name(segment))? }
+            }
         };
-        Ok(&*self.reader.insert((segment, file)).1)
+        Ok(&*self.last_read.insert(open).file)
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
@@ -179,7 +184,7 @@ impl SegmentLog {
     /// Returns the description of a segment, unless it was released.
     pub(super) fn segment(&self, number: u64) -> Option<FullSegment> {
         let position = self.full.partition_point(|full| full.number < number);
-        Some(self.full.get(position).copied().unwrap_or_else(|| self.current.as_full()))
-            .filter(|full| full.number == number)
+        let candidate = self.full.get(position).copied().unwrap_or_else(|| self.current.as_full());
+        (candidate.number == number).then_some(candidate)
     }
 }

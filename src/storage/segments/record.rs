@@ -25,6 +25,9 @@ const MAGIC: [u8; 8] = *b"rivvenlg";
 pub(super) const FORMAT: u32 = 4;
 /// Offset of the first record, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
+/// Length of the fields before the checksum in a segment's header, in bytes.
+const SEGMENT_FIELDS_BYTES: usize = 40;
+
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// Place of the serial number and of the predecessor's checksum in a record's header.
@@ -56,6 +59,7 @@ pub(super) struct RecordHeader {
     pub(super) checksum: u32,
     pub(super) serial: u64,
     pub(super) previous_checksum: u32,
+    /// Checksum of the other fields, and of the record's location.
     header_checksum: u32,
 }
 
@@ -79,7 +83,7 @@ impl Segment {
 
     /// Decodes the header of a segment.
     pub(super) fn decode(bytes: &[u8]) -> Result<Segment, HeaderError> {
-        let (body, rest) = bytes.split_at_checked(40).ok_or(HeaderError::Torn)?;
+        let (body, rest) = bytes.split_at_checked(SEGMENT_FIELDS_BYTES).ok_or(HeaderError::Torn)?;
         let checksum = rest.first_chunk::<4>().ok_or(HeaderError::Torn)?;
         let is_ours = body.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(body);
         if !is_ours {
@@ -98,13 +102,13 @@ impl Segment {
     pub(super) fn rebuild(bytes: &[u8], number: u64, owner: u64) -> Option<Segment> {
         let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
         let header = RecordHeader::decode(record)?;
-        let stored = u64_at(bytes, 24);
-        let with = |flipped: u64| Segment { number, salt: stored ^ flipped, owner };
-        let checksum = |flipped| with(flipped).header_checksum(SEGMENT_HEADER_BYTES, &header);
-        let segment = with(CrcSolver::new(checksum).find(header.header_checksum ^ checksum(0)));
-        segment
-            .is_valid_body(SEGMENT_HEADER_BYTES, header, &record[RECORD_HEADER_BYTES..][..header.length])
-            .then_some(segment)
+        let stored_salt = u64_at(bytes, 24);
+        let with_flipped_salt = |flipped: u64| Segment { number, salt: stored_salt ^ flipped, owner };
+        let checksum = |flipped| with_flipped_salt(flipped).header_checksum(SEGMENT_HEADER_BYTES, &header);
+        let flipped = CrcSolver::new(checksum).find(header.header_checksum ^ checksum(0));
+        let segment = with_flipped_salt(flipped);
+        let body = &record[RECORD_HEADER_BYTES..][..header.length];
+        segment.is_valid_body(SEGMENT_HEADER_BYTES, header, body).then_some(segment)
     }
 
     /// Returns the checksum of a record at `offset`.
@@ -161,10 +165,13 @@ impl Segment {
         const POLYNOMIAL: u32 = 0x82F6_3B78;
         let wanted = header.checksum ^ self.checksum(offset, header.serial, header.previous_checksum, body);
         let mut difference = 1_u32;
-        (0..body.len() * 8).rfind(|_| {
+        for bit in (0..body.len() * 8).rev() {
             difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
-            difference == wanted
-        })
+            if difference == wanted {
+                return Some(bit);
+            }
+        }
+        None
     }
 
     /// Returns whether the body of a record is valid at `offset`.
@@ -225,34 +232,43 @@ impl RecordHeader {
 ///
 /// A CRC is linear: each bit of its input always makes the same difference.
 struct CrcSolver {
-    /// Differences, each with the bits that make it. No two have the same highest bit.
-    differences: Vec<(u32, u64)>,
+    /// No two of them have the same highest bit in their checksum.
+    basis: Vec<Difference>,
+}
+
+/// The bits of a checksum that flip if these bits of its input do.
+#[derive(Clone, Copy)]
+struct Difference {
+    checksum: u32,
+    input: u64,
 }
 
 impl CrcSolver {
     fn new(checksum: impl Fn(u64) -> u32) -> CrcSolver {
-        let mut solver = CrcSolver { differences: Vec::new() };
-        for bit in (0..u32::BITS).map(|bit| 1 << bit) {
-            let new = solver.reduce(checksum(bit) ^ checksum(0), bit);
-            solver.differences.push(new);
+        let mut solver = CrcSolver { basis: Vec::new() };
+        for input in (0..u32::BITS).map(|bit| 1 << bit) {
+            let reduced = solver.reduce(Difference { checksum: checksum(input) ^ checksum(0), input });
+            solver.basis.push(reduced);
         }
         solver
     }
 
-    /// Removes all known differences from `difference`. Returns the rest, and adds the bits that make them to `number`.
-    fn reduce(&self, mut difference: u32, mut number: u64) -> (u32, u64) {
-        let has_same_top = |difference: u32| {
-            move |known: &&(u32, u64)| known.0.leading_zeros() == difference.leading_zeros()
-        };
-        while let Some((known, bits)) = self.differences.iter().find(has_same_top(difference)) {
-            difference ^= known;
-            number ^= bits;
+    /// Cancels the highest bit of the checksum with a known difference for as long as there is one (Gaussian elimination).
+    fn reduce(&self, mut difference: Difference) -> Difference {
+        while let Some(known) = self
+            .basis
+            .iter()
+            .find(|known| known.checksum.leading_zeros() == difference.checksum.leading_zeros())
+        {
+            difference.checksum ^= known.checksum;
+            difference.input ^= known.input;
         }
-        (difference, number)
+        difference
     }
 
-    fn find(&self, difference: u32) -> u64 {
-        self.reduce(difference, 0).1
+    /// Returns the bits of the input that make this difference to the checksum.
+    fn find(&self, checksum: u32) -> u64 {
+        self.reduce(Difference { checksum, input: 0 }).input
     }
 }
 

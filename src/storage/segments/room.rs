@@ -47,6 +47,9 @@ const WASTE_SHARE: u64 = 16;
 const RELEASES_PER_STEP: usize = 8;
 /// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
 const MARGIN_SHARE: u64 = 16;
+
+/// The fraction that they leave while the node rations that margin.
+const RATIONED_MARGIN_SHARE: u64 = 1024;
 /// Room for a record without any changes, in bytes. It takes less.
 const CONFIRMATION_BYTES: u64 = 64;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
@@ -101,14 +104,17 @@ impl SegmentLog {
     pub(super) fn forget_segment(&mut self, number: u64) {
         self.position_cache.remove(number);
         self.scrub.forget(number);
-        self.reader = self.reader.take().filter(|(open, _)| *open != number);
+        self.last_read.take_if(|open| open.number == number);
     }
 
     /// Returns how the segments are used whose entries are all replaced by a snapshot at `snapshot_index`.
     fn usage(&self, snapshot_index: u64) -> Usage {
-        let all = self.full.iter().take_while(|full| full.highest_index <= snapshot_index);
-        let (last, written_bytes) =
-            all.fold((0, 0), |(_, sum), full| (full.number, sum + full.written_bytes));
+        let mut last = 0;
+        let mut written_bytes = 0;
+        for full in self.full.iter().take_while(|full| full.highest_index <= snapshot_index) {
+            last = full.number;
+            written_bytes += full.written_bytes;
+        }
         let pressure = match self.spares.count() {
             0..RESERVED_FILES_MAX if self.is_out_of_space => Pressure::Severe,
             _ if self.is_out_of_space => Pressure::High,
@@ -129,10 +135,11 @@ impl SegmentLog {
         });
         let entries = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
         let needed = record_bytes(records.chain(entries).sum());
-        if self.current.end + needed <= self.current.length
-            || self.reclaim()?
-            || (self.is_measured && self.spares.count() >= RESERVED_FILES_MAX)
-        {
+        if self.current.end + needed <= self.current.length {
+            return Ok(());
+        }
+        let has_next_file = self.reclaim()?;
+        if has_next_file || (self.is_measured && self.spares.count() >= RESERVED_FILES_MAX) {
             return Ok(());
         }
         let reason = "the disk is full: free some space, or restart the node and delete a topic";
@@ -174,16 +181,18 @@ impl SegmentLog {
         }
     }
 
-    /// Returns whether a segment is being emptied, and there is room to finish that. Until then, it only takes space.
+    /// Returns whether a segment is being emptied, and there is space to finish that. Until then, it only takes space.
     pub(super) fn is_moving(&self) -> bool {
         if self.mover.is_idle() {
             return false;
         }
+        if self.spares.count() > 0 {
+            return true;
+        }
         let remaining_bytes = self.remaining_segment_bytes();
-        self.spares.count() > 0
-            || self.index.live_bytes_in(self.mover.segment) + self.margin().min(remaining_bytes / 2)
-                <= remaining_bytes
-            || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
+        let margin = self.margin().min(remaining_bytes / 2);
+        let fits_in_current = self.index.live_bytes_in(self.mover.segment) + margin <= remaining_bytes;
+        fits_in_current || self.folder.free_bytes().is_none_or(|free| free >= self.segment_bytes)
     }
 
     pub(super) fn margin(&self) -> u64 {
@@ -202,7 +211,7 @@ impl SegmentLog {
 
     /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
     ///
-    /// Returns whether the disk had room for the files.
+    /// Returns whether the disk had space for the files.
     pub(super) fn ensure_spares(&mut self, more: usize) -> io::Result<bool> {
         let reserved = self.reserved_files() + more;
         if self.spares.count() <= reserved {
@@ -233,9 +242,9 @@ impl SegmentLog {
         }
     }
 
-    /// Returns how many bytes have to be deleted before there is room for records, or `None` if there is room.
+    /// Returns how many bytes have to be deleted before there is space for records, or `None` if there is space.
     ///
-    /// A log with only one segment has room until that is nearly full.
+    /// A log with only one segment has space until that is nearly full.
     pub(super) fn missing_space(&mut self) -> io::Result<Option<u64>> {
         let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin();
         if self.full.is_empty() && !is_near_margin {
@@ -261,29 +270,40 @@ impl SegmentLog {
     /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
         let usage = self.usage(self.state.snapshot_index());
-        let (live, all) = self.index.live_bytes(usage.last);
-        usage.written_bytes.saturating_sub(live + all / WASTE_SHARE + self.segment_bytes)
+        let live = self.index.live_bytes(usage.last);
+        usage.written_bytes.saturating_sub(live.up_to_last + live.total / WASTE_SHARE + self.segment_bytes)
     }
 
-    /// Returns the bytes that Raft entries may take, if they are to leave room for further starts and elections.
+    /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
     pub(super) fn room_for_entries(&self) -> Option<u64> {
         let segments = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
         let room = segments.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes());
-        let reserved =
-            if segments == 0 && self.is_margin_rationed { self.segment_bytes / 1024 } else { self.margin() };
+        let reserved = if segments == 0 && self.is_margin_rationed {
+            self.segment_bytes / RATIONED_MARGIN_SHARE
+        } else {
+            self.margin()
+        };
         Some(room.saturating_sub(reserved))
     }
 
-    /// Checks whether a disk that was full has room for several segments now, or else for the last snapshot that failed.
+    /// Checks whether a disk that was full has space for several segments now, or else for the last snapshot that failed.
     ///
-    /// If all earlier segments are released, nothing more can be freed, and room for the next one is enough.
+    /// If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
     pub(super) fn recheck_space(&mut self) -> bool {
         let has_space = if self.has_reported_full {
-            self.ensure_spares(if self.full.is_empty() { 0 } else { RESERVED_FILES_MAX }).unwrap_or(false)
+            let more_files = if self.full.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            self.ensure_spares(more_files).unwrap_or(false)
         } else {
             let reserve = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
             let free = self.folder.free_bytes().and_then(|free| free.checked_sub(reserve));
-            lock(&self.snapshot_state).failed_snapshot_bytes.take_if(|bytes| Some(*bytes) <= free).is_some()
+            let mut snapshot_state = lock(&self.snapshot_state);
+            let fits = snapshot_state
+                .failed_snapshot_bytes
+                .is_some_and(|bytes| free.is_some_and(|free| bytes <= free));
+            if fits {
+                snapshot_state.failed_snapshot_bytes = None;
+            }
+            fits
         };
         if has_space {
             self.has_reported_full = false;
@@ -293,9 +313,9 @@ impl SegmentLog {
         has_space
     }
 
-    /// Does a small part of the work that frees room. Returns whether there may be more to do.
+    /// Does a small part of the work that frees space. Returns whether there may be more to do.
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
-        // A bare segment gets its state before any earlier one is released.
+        // The current segment gets its state before any earlier one is released.
         if self.current.lacks_state() || self.is_moving() {
             self.append(&WriteBatch::default())?;
             return Ok(true);
@@ -307,7 +327,7 @@ impl SegmentLog {
         Ok(has_more)
     }
 
-    /// Writes an empty record behind the last batch, if there is room for it.
+    /// Writes an empty record behind the last batch, if there is space for it.
     ///
     /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
     /// return to the batch before. With a valid record behind it, the damage is found.
@@ -332,19 +352,19 @@ struct Usage {
     pressure: Pressure,
 }
 
-/// Shortage of room on the disk.
+/// Shortage of space on the disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Pressure {
-    /// There is room for more segments.
+    /// There is space for more segments.
     Low,
-    /// There is no room for more segments.
+    /// There is no space for more segments.
     High,
-    /// There is no room for more segments, and the reserve is being used up.
+    /// There is no space for more segments, and the reserve is being used up.
     Severe,
 }
 
 impl Usage {
-    /// Returns whether these segments waste so much room that the live batches of the first one must be moved.
+    /// Returns whether these segments waste so much space that the live batches of the first one must be moved.
     ///
     /// Normally, the deleted data must exceed all live data by more than [`SLACK_SEGMENTS`] segments. On a full disk, a
     /// small fraction of the live data and one segment are enough. If the reserve is being used up, one segment
@@ -355,13 +375,13 @@ impl Usage {
 
     /// Returns how many more bytes have to be deleted until that is the case.
     fn missing_bytes(&self, index: &Index) -> u64 {
-        let (live, all) = index.live_bytes(self.last);
-        let (share, segments) = match self.pressure {
-            Pressure::Low => (all, SLACK_SEGMENTS),
-            Pressure::High => (all / WASTE_SHARE, 1),
-            Pressure::Severe => (0, 1),
+        let live = index.live_bytes(self.last);
+        let allowed_waste = match self.pressure {
+            Pressure::Low => live.total + SLACK_SEGMENTS * self.segment_bytes,
+            Pressure::High => live.total / WASTE_SHARE + self.segment_bytes,
+            Pressure::Severe => self.segment_bytes,
         };
-        let deleted = self.written_bytes.saturating_sub(live);
-        (share + segments * self.segment_bytes + 1).saturating_sub(deleted)
+        let deleted = self.written_bytes.saturating_sub(live.up_to_last);
+        (allowed_waste + 1).saturating_sub(deleted)
     }
 }

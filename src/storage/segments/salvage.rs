@@ -53,10 +53,16 @@ impl<F: Folder> Salvage<F> {
         let names: Vec<String> =
             names.iter().filter_map(|name| Some(name.strip_prefix(prefix)?.to_owned())).collect();
         let place = folder.place();
-        let prefix = prefix.to_owned();
-        let (state, entries, logs, corrections) = Default::default();
-        let mut salvage =
-            Salvage { folder, prefix, state, entries, logs, corrections, serial: None, lost_writes: 0 };
+        let mut salvage = Salvage {
+            folder,
+            prefix: prefix.to_owned(),
+            state: State::default(),
+            entries: Vec::new(),
+            logs: Logs::default(),
+            corrections: SortedMap::new(),
+            serial: None,
+            lost_writes: 0,
+        };
         let mut has_records = false;
         for number in segment_numbers(&names) {
             if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
@@ -68,9 +74,9 @@ impl<F: Folder> Salvage<F> {
                 Ok(mut content) => {
                     content.scan(content.length(), |decoded, _| salvage.apply(decoded));
                     has_records |= salvage.serial.is_some();
-                    salvage
-                        .corrections
-                        .extend(content.corrections.iter().map(|(at, byte)| ((number, *at), *byte)));
+                    for correction in &content.corrections {
+                        salvage.corrections.insert((number, correction.offset), correction.byte);
+                    }
                 }
                 Err(SegmentError::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
@@ -113,8 +119,13 @@ impl<F: Folder> Salvage<F> {
 
     fn apply(&mut self, decoded: DecodedRecord) {
         let serial = decoded.header.serial;
-        self.lost_writes += self.serial.replace(serial).map_or(0, |last| serial.saturating_sub(last + 1));
-        self.lost_writes += u64::from(!decoded.damaged.is_empty());
+        if let Some(previous) = self.serial {
+            self.lost_writes += serial.saturating_sub(previous + 1);
+        }
+        self.serial = Some(serial);
+        if !decoded.damaged.is_empty() {
+            self.lost_writes += 1;
+        }
         for change in decoded.changes() {
             let is_lost = change.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
             self.change_log(change, is_lost);
@@ -143,15 +154,16 @@ impl<F: Folder> Salvage<F> {
                 // The record that has truncated the log may be lost.
                 self.logs.change(partition, &What::Truncate(entry.first));
                 if is_lost {
-                    let known = self.logs.get(partition).map(|log| (log.start(), log.high_watermark()));
-                    let (start, high_watermark) = known.unwrap_or_default();
+                    let log = self.logs.get(partition);
+                    let start = log.map(|log| log.start()).unwrap_or_default();
+                    let high_watermark = log.map(|log| log.high_watermark()).unwrap_or_default();
                     self.logs.extend_to(partition, start..entry.end(), high_watermark);
                 } else {
                     self.logs.append(partition, entry);
                 }
             }
             LocatedChange::Moved(partition, entry) => {
-                if let Some(log) = self.logs.get_mut(partition).filter(|_| !is_lost) {
+                if !is_lost && let Some(log) = self.logs.get_mut(partition) {
                     // The records that have replaced the earlier batches at these offsets may be lost.
                     log.replace(entry);
                 }
@@ -209,9 +221,10 @@ impl<F: Folder> Storage for Salvage<F> {
         let files =
             SnapshotFiles::new(Box::new(self.folder.share()), SharedSnapshots::default(), Spares::default());
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
-        let snapshot = snapshot
-            .map(|metadata| files.load(&self.prefix, metadata.at, &metadata.membership))
-            .transpose()?;
+        let snapshot = match snapshot {
+            Some(metadata) => Some(files.load(&self.prefix, metadata.at, &metadata.membership)?),
+            None => None,
+        };
         let numbered = self.entries.iter().zip(self.state.snapshot_index() + 1..);
         let consecutive = numbered.take_while(|(entry, index)| entry.at.index.value() == *index);
         let entries: Vec<Entry> = consecutive.map(|(entry, _)| entry.clone()).collect();

@@ -1,6 +1,6 @@
 //! The store's part of the [scrub and the repair](crate::partition::upkeep).
 //!
-//! A step of the scrub verifies one segment, and a piece of the snapshot. A pass begins at a random segment, so that a node which
+//! A step of the scrub verifies one segment, and a chunk of the snapshot. A pass begins at a random segment, so that a node which
 //! restarts often still reads all of them. Segments in which a read has failed come first.
 //!
 //! | damage | remedy |
@@ -34,13 +34,10 @@ impl SegmentLog {
     /// Verifies the next segment. The error is that of a write.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut result = Scrubbed::default();
-        let number = self.scrub.suspect_queue.pop_first().or_else(|| {
-            let next = self.next_in_pass();
-            let check = self.scrub.snapshot.take();
-            self.scrub.snapshot = check.and_then(|check| self.snapshots.continue_check(check, &mut result));
-            result.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
-            next
-        });
+        let number = match self.scrub.suspect_queue.pop_first() {
+            Some(suspect) => Some(suspect),
+            None => self.advance_pass(&mut result),
+        };
         let segment = number.and_then(|number| self.segment(number));
         // A read may have found damage since the job has passed it.
         let is_intact = number.is_some_and(|number| {
@@ -48,7 +45,7 @@ impl SegmentLog {
         });
         if let Some(gap) = segment.filter(FullSegment::is_gap) {
             self.verify_gap(gap.number)?;
-        } else if let Some(full) = segment.filter(|_| is_intact) {
+        } else if is_intact && let Some(full) = segment {
             result.bytes += full.length;
         } else if let Some(full) = segment {
             result.bytes += full.length;
@@ -75,10 +72,23 @@ impl SegmentLog {
 
     /// Starts to verify the segment of the next step, unless it can still change.
     fn verify_ahead(&mut self) {
-        let next = self.scrub.pass.front().filter(|number| **number < self.current.segment.number);
-        if let Some(full) = next.and_then(|number| self.segment(*number)).filter(|full| !full.is_gap()) {
+        if let Some(&number) = self.scrub.pass.front()
+            && number < self.current.segment.number
+            && let Some(full) = self.segment(number)
+            && !full.is_gap()
+        {
             self.scrub_ahead.start(self.owner, full);
         }
+    }
+
+    /// Verifies the next chunk of the snapshot, and returns the next segment of the pass, if one is left.
+    fn advance_pass(&mut self, result: &mut Scrubbed) -> Option<u64> {
+        let next = self.next_in_pass();
+        if let Some(check) = self.scrub.snapshot.take() {
+            self.scrub.snapshot = self.snapshots.continue_check(check, result);
+        }
+        result.ends_pass = self.scrub.pass.is_empty() && self.scrub.snapshot.is_none();
+        next
     }
 
     fn next_in_pass(&mut self) -> Option<u64> {
@@ -103,7 +113,9 @@ impl SegmentLog {
         let name = segment_name(full.number);
         if !positions.corrections.is_empty() && !positions.has_holes {
             let mut file = self.folder.open(&name)?;
-            positions.corrections.iter().try_for_each(|(at, byte)| file.write(*at, &[*byte]))?;
+            for correction in &positions.corrections {
+                file.write(correction.offset, &[correction.byte])?;
+            }
             file.sync()?;
         }
         if !positions.has_damage && !positions.has_placeholders {

@@ -13,8 +13,13 @@ use super::positions::BatchPositions;
 /// Runs one such job at a time.
 pub(super) struct ScrubAhead {
     folder: Box<dyn AnyFolder>,
-    /// The number of the segment, and a channel that closes when the job has released the directory.
-    job: Option<(u64, mpsc::Receiver<bool>)>,
+    job: Option<Job>,
+}
+
+struct Job {
+    segment: u64,
+    /// Receives whether the segment is intact, when the job has released the directory.
+    is_intact: mpsc::Receiver<bool>,
 }
 
 impl ScrubAhead {
@@ -28,9 +33,9 @@ impl ScrubAhead {
             return;
         }
         self.finish();
-        let (sender, job) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let folder = self.folder.share();
-        self.job = Some((full.number, job));
+        self.job = Some(Job { segment: full.number, is_intact: receiver });
         self.folder.run(Box::new(move || {
             let positions = scan(&*folder, owner, &full);
             drop(folder);
@@ -44,13 +49,13 @@ impl ScrubAhead {
     }
 
     fn is_reading(&self, segment: u64) -> bool {
-        self.job.as_ref().is_some_and(|(number, _)| *number == segment)
+        self.job.as_ref().is_some_and(|job| job.segment == segment)
     }
 
     fn finish(&mut self) -> Option<bool> {
-        let (_, job) = self.job.take()?;
+        let job = self.job.take()?;
         self.folder.wait_for_jobs();
-        job.recv().ok()
+        job.is_intact.recv().ok()
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) struct Scrub {
     pub(super) pass: VecDeque<u64>,
     /// The snapshot, if a part of it is left of this pass.
     pub(super) snapshot: Option<SnapshotCheck>,
-    /// Segments that are read before them.
+    /// Segments that are read before the rest of the pass.
     pub(super) suspect_queue: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
     pub(super) suspected: BTreeSet<u64>,
@@ -21,7 +21,7 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
-    /// Has a segment read next.
+    /// Makes the next steps read a segment first, unless it was a suspect in this pass already.
     pub(super) fn mark_suspect(&mut self, segment: u64) {
         if self.suspected.insert(segment) {
             self.suspect_queue.insert(segment);
@@ -43,10 +43,12 @@ impl Scrub {
         self.holes.remove(&segment);
     }
 
-    /// Notes holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
+    /// Records holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
     pub(super) fn record_holes(&mut self, segment: u64, has_lost_batches: bool) {
         let is_due = !has_lost_batches || self.has_holes(segment);
         self.holes.insert(segment, is_due);
-        self.suspect_queue.extend((!is_due).then_some(segment));
+        if !is_due {
+            self.suspect_queue.insert(segment);
+        }
     }
 }

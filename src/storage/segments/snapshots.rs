@@ -29,7 +29,7 @@ const SCRUB_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// Name of a file that is not complete yet.
 pub(super) const TEMPORARY_NAME: &str = "snapshot.new";
 
-/// Name of an empty file that says that there was no room for the last snapshot. The next snapshot removes it.
+/// Name of an empty file that says that there was no space for the last snapshot. The next snapshot removes it.
 const DISK_FULL_MARKER: &str = "snapshot.full";
 
 /// Snapshot files of one node.
@@ -82,42 +82,23 @@ impl SnapshotFiles {
         lock(&self.snapshot_state).current.map(|at| SnapshotCheck { at, read: 0, hasher: Box::default() })
     }
 
-    /// Verifies the next piece. Returns the rest of the work, unless the snapshot has been replaced since.
+    /// Verifies the next chunk. Returns the rest of the work, unless the snapshot has been replaced since.
     pub(super) fn continue_check(
         &self,
         mut check: SnapshotCheck,
         result: &mut Scrubbed,
     ) -> Option<SnapshotCheck> {
-        let name = name(lock(&self.snapshot_state).current.filter(|at| *at == check.at)?);
-        let mut read = || -> io::Result<Option<bool>> {
-            let file = self.folder.open(&name)?;
-            let mut stored = [0; SNAPSHOT_HEADER_BYTES];
-            let Some(length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
-                return Ok(Some(false));
-            };
-            let end = length.min(check.read + SCRUB_STEP_BYTES);
-            let mut buffer = Vec::new();
-            while check.read < end {
-                buffer.resize(to_usize(end - check.read).min(CHUNK_BYTES), 0);
-                file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.read, &mut buffer)?;
-                check.hasher.update(&buffer);
-                check.read += to_u64(buffer.len());
-                result.bytes += to_u64(buffer.len());
-            }
-            if check.read < length {
-                result.remaining_bytes += length - check.read;
-                return Ok(None);
-            }
-            file.read(0, &mut stored)?;
-            Ok(Some(stored == header_of(length, check.hasher.digest())))
-        };
-        match read() {
-            Ok(None) => return Some(check),
-            Ok(Some(true)) => {}
+        if lock(&self.snapshot_state).current != Some(check.at) {
+            return None;
+        }
+        let name = name(check.at);
+        match self.check_next_chunk(&name, &mut check, result) {
+            Ok(CheckOutcome::Unfinished) => return Some(check),
+            Ok(CheckOutcome::Intact) => {}
             Err(error) if error.kind() != io::ErrorKind::NotFound && !is_lost(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {name}");
             }
-            Ok(Some(false)) | Err(_) => {
+            Ok(CheckOutcome::Damaged) | Err(_) => {
                 tracing::error!(
                     "{name} in {} is damaged, and will be replaced; check the disk",
                     self.folder.place()
@@ -129,6 +110,35 @@ impl SnapshotFiles {
         None
     }
 
+    fn check_next_chunk(
+        &self,
+        name: &str,
+        check: &mut SnapshotCheck,
+        result: &mut Scrubbed,
+    ) -> io::Result<CheckOutcome> {
+        let file = self.folder.open(name)?;
+        let Some(length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
+            return Ok(CheckOutcome::Damaged);
+        };
+        let end = length.min(check.read + SCRUB_STEP_BYTES);
+        let mut buffer = Vec::new();
+        while check.read < end {
+            buffer.resize(to_usize(end - check.read).min(CHUNK_BYTES), 0);
+            file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.read, &mut buffer)?;
+            check.hasher.update(&buffer);
+            check.read += to_u64(buffer.len());
+            result.bytes += to_u64(buffer.len());
+        }
+        if check.read < length {
+            result.remaining_bytes += length - check.read;
+            return Ok(CheckOutcome::Unfinished);
+        }
+        let mut stored_header = [0; SNAPSHOT_HEADER_BYTES];
+        file.read(0, &mut stored_header)?;
+        let is_intact = stored_header == header_of(length, check.hasher.digest());
+        Ok(if is_intact { CheckOutcome::Intact } else { CheckOutcome::Damaged })
+    }
+
     /// Saves a snapshot if it was not saved before the batch that refers to it.
     ///
     /// A file of that name does not count if an earlier process has written it. That process may have had another state
@@ -137,7 +147,7 @@ impl SnapshotFiles {
         if lock(&self.snapshot_state).saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
     }
 
-    /// Checks whether an earlier process had no room for its last snapshot.
+    /// Checks whether an earlier process had no space for its last snapshot.
     pub(super) fn has_disk_full_marker(&self) -> io::Result<bool> {
         Ok(self.folder.list()?.iter().any(|name| name == DISK_FULL_MARKER))
     }
@@ -152,7 +162,7 @@ impl SnapshotFiles {
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
-            // Whatever the cause, a node that has been full waits for a report of room before it tries again.
+            // Whatever the cause, a node that has been full waits for a report of space before it tries again.
             lock(&self.snapshot_state).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
         }
         result
@@ -168,7 +178,7 @@ impl SnapshotFiles {
             // Only a snapshot allows deleted data to be released, so it is more important than the next
             // segments.
             if !self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))? {
-                // The space of the unfinished file is free again, so there is room for an empty one.
+                // The space of the unfinished file is free again, so there is space for an empty one.
                 self.remove_others("snapshot").map_err(|error| self.storage_error(&error))?;
                 self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
@@ -237,6 +247,13 @@ fn header_of(length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
     header
 }
 
+/// The result of verifying a chunk of a snapshot.
+enum CheckOutcome {
+    Unfinished,
+    Intact,
+    Damaged,
+}
+
 /// The progress of the scrub through a snapshot.
 pub(super) struct SnapshotCheck {
     at: Position,
@@ -254,7 +271,7 @@ impl fmt::Debug for SnapshotCheck {
     }
 }
 
-/// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
+/// What the storage thread and the saver share about the snapshots.
 pub(super) type SharedSnapshots = Arc<Mutex<SnapshotState>>;
 
 #[derive(Debug, Default)]
@@ -263,6 +280,6 @@ pub(super) struct SnapshotState {
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) saved: Option<Position>,
-    /// Length of the last snapshot, if it has failed and the disk has not been found to have room for it since.
+    /// Length of the last snapshot, if it has failed and the disk has not been found to have space for it since.
     pub(super) failed_snapshot_bytes: Option<u64>,
 }

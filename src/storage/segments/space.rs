@@ -18,11 +18,13 @@ impl SegmentLog {
         // The file of the next segment is created when half of this one is used.
         let lacks_next = self.available_files() <= to_u64(self.reserved_files())
             && self.current.end > self.current.length / 2;
-        let missing = if (self.is_out_of_space || lacks_next) && !self.reclaim()? {
-            self.missing_space()?
-        } else {
-            None
-        };
+        let mut missing = None;
+        if self.is_out_of_space || lacks_next {
+            let has_next_file = self.reclaim()?;
+            if !has_next_file {
+                missing = self.missing_space()?;
+            }
+        }
         let shortage = missing
             .map(|missing_bytes| Shortage { missing_bytes, room_for_entries: self.room_for_entries() });
         // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
@@ -42,11 +44,11 @@ impl SegmentLog {
     }
 
     fn capacity(&self) -> Option<Capacity> {
+        // The capacity is unknown unless the file system reports its free space.
         self.folder.free_bytes()?;
         let free_bytes =
             self.bytes_beyond(RESERVED_FILES_MAX).unwrap_or(0).saturating_add(self.reclaimable_bytes());
-        let (_, used_bytes) = self.index.live_bytes(0);
-        Some(Capacity { free_bytes, used_bytes })
+        Some(Capacity { free_bytes, used_bytes: self.index.total_live_bytes() })
     }
 
     /// Returns the bytes that can be written while `reserve` files and one for the next segment are left, if there are that many.
@@ -55,7 +57,7 @@ impl SegmentLog {
         Some(files.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
     }
 
-    /// Returns the number of spare files, and of those for which the disk is known to have room.
+    /// Returns the number of spare files, and of those for which the disk is known to have space.
     fn available_files(&self) -> u64 {
         to_u64(self.spares.count()) + self.folder.free_bytes().unwrap_or(0) / self.segment_bytes
     }

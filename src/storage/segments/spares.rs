@@ -17,7 +17,7 @@ const SPARES_MAX: usize = 6;
 /// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
 /// bytes at most.
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
-/// Advice when there is no room for a snapshot or for Raft entries.
+/// Advice when there is no space for a snapshot or for Raft entries.
 pub(super) const DISK_FULL_ADVICE: &str =
     "the disk is full: free some space, or restart the node and delete keys or topics";
 
@@ -95,7 +95,7 @@ impl Spares {
         self.lock().files.len()
     }
 
-    /// Notes how many segments were begun between the last two snapshots.
+    /// Records how many segments were begun between the last two snapshots.
     pub(super) fn record_demand(&self, segments: u64) {
         self.lock().segments_per_snapshot = to_usize(segments);
     }
@@ -146,7 +146,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Removes a spare file to make room for something else. Returns whether there was one.
+    /// Removes a spare file to free space for something else. Returns whether there was one.
     pub(super) fn remove_one(&self, folder: &dyn AnyFolder) -> io::Result<bool> {
         let mut pool = self.lock();
         let Some(spare) = pool.files.pop() else { return Ok(false) };

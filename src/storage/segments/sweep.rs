@@ -4,7 +4,6 @@
 //! segments are visited like the floors of an elevator: a log that continues in an earlier segment waits for the next round. A
 //! store without moved batches needs one round.
 
-use core::ops::Range;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -13,12 +12,14 @@ use super::SegmentLog;
 use super::content::{LoadedSegment, SegmentError};
 use super::current::FullSegment;
 use super::index::LogExtent;
+use super::logs::placeholder;
 use super::positions::BatchPositions;
+use super::recovery::lost_records_error;
 use super::spares::segment_name;
 use crate::base::id::{Offset, PartitionId};
-use crate::base::primitives::{saturating_u32, to_u64};
+use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
-use crate::base::time::WallSeconds;
+
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::storage::StorageError;
@@ -68,10 +69,12 @@ impl SegmentLog {
                     true
                 });
             }
-            let lost = lost.map(|(partition, offsets)| {
-                super::recovery::lost_records_error(self.folder.place(), partition, offsets)
-            });
-            loaded.damage.or(lost).map_or(Ok(()), Err)?;
+            if let Some(damage) = loaded.damage {
+                return Err(damage);
+            }
+            if let Some((partition, offsets)) = lost {
+                return Err(lost_records_error(self.folder.place(), partition, offsets));
+            }
             survey.corrected_bits += loaded.positions.corrections.len();
             survey.has_dead_damage |= loaded.positions.has_damage;
         }
@@ -82,10 +85,10 @@ impl SegmentLog {
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
         let next = |partition, from| self.index.extents(partition, from).next();
         let mut waiting = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
-        for (partition, first) in
-            self.index.partitions().filter_map(|id| Some((id, next(id, Offset::default())?)))
-        {
-            waiting.entry(first.segment).or_default().push((partition, first));
+        for partition in self.index.partitions() {
+            if let Some(first) = next(partition, Offset::default()) {
+                waiting.entry(first.segment).or_default().push((partition, first));
+            }
         }
         let mut segment = 0;
         while let Some((number, _)) = waiting.range(segment..).next().or_else(|| waiting.first_key_value()) {
@@ -145,27 +148,26 @@ impl SegmentLog {
 }
 
 impl ScannedSegment {
-    /// Passes the batches of a stretch to `visit`. Returns whether it wants more.
+    /// Passes the batches of an extent to `visit`. Returns whether it wants more.
     fn read(&self, partition: PartitionId, extent: &LogExtent, visit: Visit<'_>) -> bool {
         let mut from = extent.first;
         while from < extent.end {
             let entries = self.positions.find(partition, extent, from);
-            let lost = entries.is_empty().then(|| from..self.positions.end_of_gap(partition, extent, from));
-            let placeholder = |Range { start: first, end }: Range<Offset>| {
-                let count = saturating_u32(end.value() - first.value());
-                let epoch = extent.epoch;
-                let time = WallSeconds::UNKNOWN;
-                Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }
-            };
-            // A copy, so that a batch which the visitor keeps does not hold the whole segment.
-            let payload = |range| self.bytes.get(range).filter(|bytes| records::is_sound(bytes));
-            let found = entries.iter().map(|entry| {
-                entry.batch(payload(entry.records.range()).map(Bytes::copy_from_slice).unwrap_or_default())
-            });
-            for mut batch in found.chain(lost.map(placeholder)) {
+            if entries.is_empty() {
+                let lost = from..self.positions.end_of_gap(partition, extent, from);
+                let batch = placeholder(lost, extent.epoch);
+                from = batch.end();
+                if !visit(partition, batch) {
+                    return false;
+                }
+            }
+            for entry in entries {
+                let payload = self.bytes.get(entry.records.range()).filter(|bytes| records::is_sound(bytes));
+                // A copy, so that a batch which the visitor keeps does not hold the whole segment.
+                let mut batch = entry.batch(payload.map(Bytes::copy_from_slice).unwrap_or_default());
                 // The first of the lost records may have been repaired, and visited at their new place.
                 if batch.records.is_empty() && batch.first < from {
-                    batch = placeholder(from..batch.end());
+                    batch = placeholder(from..batch.end(), extent.epoch);
                 }
                 from = batch.end();
                 if !visit(partition, batch) {
