@@ -231,31 +231,31 @@ mod tests {
         Step { called, returned, action: RegisterAction::Write { value: value.to_owned() } }
     }
 
-    fn judge(steps: &[Step]) -> Option<bool> {
+    fn search(steps: &[Step]) -> Option<bool> {
         Search::new(steps).run()
     }
 
     #[test]
     fn stale_read_is_not_linearizable() {
-        assert_eq!(judge(&[write(1, 2, "a"), read(3, 4, Some("a"))]), Some(true));
-        assert_eq!(judge(&[write(1, 2, "a"), read(3, 4, None)]), Some(false));
-        assert_eq!(judge(&[write(1, 5, "a"), read(3, 4, None)]), Some(true), "they overlap");
+        assert_eq!(search(&[write(1, 2, "a"), read(3, 4, Some("a"))]), Some(true));
+        assert_eq!(search(&[write(1, 2, "a"), read(3, 4, None)]), Some(false));
+        assert_eq!(search(&[write(1, 5, "a"), read(3, 4, None)]), Some(true), "they overlap");
         let forgotten = [write(1, 2, "a"), write(3, 4, "b"), read(5, 6, Some("a"))];
-        assert_eq!(judge(&forgotten), Some(false));
+        assert_eq!(search(&forgotten), Some(false));
     }
 
     #[test]
     fn contradictory_reads_are_not_linearizable() {
         let steps = [write(1, 10, "a"), write(1, 10, "b"), read(11, 12, Some("a")), read(13, 14, Some("b"))];
-        assert_eq!(judge(&steps), Some(false));
+        assert_eq!(search(&steps), Some(false));
     }
 
     #[test]
     fn a_call_with_an_unknown_outcome_may_happen_late_or_never() {
         let lost = write(1, u64::MAX, "a");
-        assert_eq!(judge(&[lost.clone(), read(3, 4, None), read(5, 6, Some("a"))]), Some(true));
-        assert_eq!(judge(&[lost.clone(), read(3, 4, None)]), Some(true));
-        assert_eq!(judge(&[lost, read(3, 4, Some("a")), read(5, 6, None)]), Some(false));
+        assert_eq!(search(&[lost.clone(), read(3, 4, None), read(5, 6, Some("a"))]), Some(true));
+        assert_eq!(search(&[lost.clone(), read(3, 4, None)]), Some(true));
+        assert_eq!(search(&[lost, read(3, 4, Some("a")), read(5, 6, None)]), Some(false));
     }
 
     #[test]
@@ -269,8 +269,11 @@ mod tests {
                 action: RegisterAction::CompareAndSet { expected, value, stored },
             }
         };
-        assert_eq!(judge(&[swap(1, None, "a", Some(true)), swap(3, Some("a"), "b", Some(true))]), Some(true));
-        assert_eq!(judge(&[swap(1, None, "a", Some(true)), swap(3, None, "b", Some(true))]), Some(false));
-        assert_eq!(judge(&[swap(1, None, "a", Some(true)), swap(3, None, "b", Some(false))]), Some(true));
+        assert_eq!(
+            search(&[swap(1, None, "a", Some(true)), swap(3, Some("a"), "b", Some(true))]),
+            Some(true)
+        );
+        assert_eq!(search(&[swap(1, None, "a", Some(true)), swap(3, None, "b", Some(true))]), Some(false));
+        assert_eq!(search(&[swap(1, None, "a", Some(true)), swap(3, None, "b", Some(false))]), Some(true));
     }
 }

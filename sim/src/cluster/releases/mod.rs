@@ -121,7 +121,7 @@ impl Release {
 
 impl Turn {
     /// Takes the state of `next`, and appends its outputs and results to those that are still pending.
-    pub(crate) fn follow(&mut self, mut next: Turn) {
+    pub(crate) fn merge(&mut self, mut next: Turn) {
         self.outputs.append(&mut next.outputs);
         self.results.append(&mut next.results);
         self.executed.append(&mut next.executed);

@@ -326,7 +326,7 @@ impl SimFolder {
     }
 
     /// Checks whether a write has failed for lack of space.
-    pub(crate) fn has_lacked_room(&self) -> bool {
+    pub(crate) fn has_run_out_of_space(&self) -> bool {
         lock(&self.space).has_run_out
     }
 

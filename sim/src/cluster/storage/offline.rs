@@ -24,7 +24,7 @@ pub struct Held {
 
 /// A backup, with the durable state that it was made from.
 #[derive(Clone, Debug)]
-pub struct Copy {
+pub struct OfflineBackup {
     /// The durable state at that time.
     pub durable: Durable,
     /// Bytes of the backup file.
@@ -68,7 +68,7 @@ pub fn copy(
     (storage, machine): (&mut dyn Storage, &mut dyn StateMachine),
     owner: &Owner,
     durable: Durable,
-) -> Result<Copy, BackupError> {
+) -> Result<OfflineBackup, BackupError> {
     let folder = SimFolder::default();
     back_up_with_database(storage, machine, owner, &folder.attach(), NAME)?;
     folder.settle();
@@ -77,7 +77,7 @@ pub fn copy(
     let written = folder.attach().open(NAME)?;
     let mut file = vec![0; to_usize(written.length()?)];
     written.read(0, &mut file)?;
-    Ok(Copy { durable, file })
+    Ok(OfflineBackup { durable, file })
 }
 
 /// Restores a backup to a disk. `write` writes it.
@@ -87,7 +87,7 @@ pub fn copy(
 /// The error that the operator gets.
 pub fn restore(
     owner: &Owner,
-    (copy, database): (&Copy, Option<&Stored>),
+    (copy, database): (&OfflineBackup, Option<&Stored>),
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<Held, BackupError> {
@@ -103,7 +103,7 @@ pub fn restore(
 }
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.
-fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
+fn reject_damaged_copies(owner: &Owner, copy: &OfflineBackup, wall: WallSeconds) {
     let mut rng = Seed::new(wall.0.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPIES {
         let mut file = copy.file.clone();

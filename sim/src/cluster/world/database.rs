@@ -11,7 +11,7 @@ use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
-use crate::cluster::storage::offline::{Copy, Held, power_loss};
+use crate::cluster::storage::offline::{Held, OfflineBackup, power_loss};
 
 /// Returns whether the last release of an application keeps its state on disk.
 pub(super) fn is_on_disk(app: &impl Application) -> bool {
@@ -111,7 +111,7 @@ impl NodeDisk {
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
-    ) -> Option<Result<Copy, BackupError>> {
+    ) -> Option<Result<OfflineBackup, BackupError>> {
         let backup = self.with_machine(binary, |disk, machine| disk.back_up(owner, machine));
         if self.may_lack_state(&backup) { None } else { Some(backup) }
     }
@@ -121,7 +121,7 @@ impl NodeDisk {
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
-        copy: &Copy,
+        copy: &OfflineBackup,
         wall: WallSeconds,
     ) -> Result<Held, BackupError> {
         self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))

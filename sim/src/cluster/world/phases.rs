@@ -76,10 +76,10 @@ impl Phases {
         shape: &mut Shape,
         now: u64,
         history: &History,
-        stage: &WorldHandle,
+        workload: &WorldHandle,
         checkers: &mut Checkers,
     ) {
-        if let Some(goal) = stage.operator() {
+        if let Some(goal) = workload.operator() {
             self.awaits_operator = true;
             if now >= shape.quorum_until {
                 checkers.broken(Rule::Procedures, format!("an operator still waits until {goal}"));

@@ -22,7 +22,7 @@ use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
-use crate::cluster::storage::offline::{self, Copy, Held};
+use crate::cluster::storage::offline::{self, Held, OfflineBackup};
 
 /// The disk of a node. At most one write of its log is in progress.
 pub(super) struct NodeDisk {
@@ -152,7 +152,7 @@ impl NodeDisk {
         &mut self,
         owner: &Owner,
         machine: &mut dyn StateMachine,
-    ) -> Result<Copy, BackupError> {
+    ) -> Result<OfflineBackup, BackupError> {
         let durable = self.read_all(owner)?;
         match &mut self.log {
             LogDisk::Batches(disk) => offline::copy((disk.as_mut(), machine), owner, durable),
@@ -168,7 +168,7 @@ impl NodeDisk {
     pub(super) fn restore(
         &mut self,
         owner: &Owner,
-        copy: &Copy,
+        copy: &OfflineBackup,
         wall: WallSeconds,
         database: Option<&state_machine::Stored>,
     ) -> Result<Held, BackupError> {
@@ -367,7 +367,7 @@ impl NodeDisk {
 
     /// Checks whether a write has failed for lack of space since the store was opened.
     pub(super) fn has_run_out_of_space(&mut self) -> bool {
-        self.folder().is_some_and(SimFolder::has_lacked_room)
+        self.folder().is_some_and(SimFolder::has_run_out_of_space)
     }
 
     /// Returns the batches of records in a production store.

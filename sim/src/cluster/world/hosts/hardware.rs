@@ -18,7 +18,7 @@ use crate::kit::faults::{Cut, Fault};
 pub(crate) struct Hardware {
     pub(in crate::cluster::world) disk: Arc<Mutex<NodeDisk>>,
     pub(crate) clock: SkewedClock,
-    pub(crate) turnstile: Turnstile,
+    pub(crate) pause_gate: Turnstile,
     /// Number of nodes that have started.
     pub(crate) started: Arc<Mutex<u64>>,
 }
@@ -28,7 +28,7 @@ impl Hardware {
         Hardware {
             disk: Arc::new(Mutex::new(NodeDisk::new(store))),
             clock: SkewedClock::start(),
-            turnstile: Turnstile::default(),
+            pause_gate: Turnstile::default(),
             started: Arc::default(),
         }
     }

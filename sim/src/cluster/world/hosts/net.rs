@@ -30,7 +30,7 @@ pub(crate) struct NetworkState {
     /// Host names that are valid at this time.
     pub(crate) names: Arc<Mutex<Names>>,
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
-    outdated: Arc<Mutex<SortedMap<u64, u64>>>,
+    old_address_until: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
     lookup: fn(u64) -> IpAddr,
 }
@@ -44,13 +44,19 @@ impl NetworkState {
     ) -> NetworkState {
         let effects = Arc::clone(&lock(&node_faults).effects);
         let datagrams = Datagrams::new(network_faults, effects, trace);
-        NetworkState { datagrams, node_faults, names: Arc::default(), outdated: Arc::default(), lookup }
+        NetworkState {
+            datagrams,
+            node_faults,
+            names: Arc::default(),
+            old_address_until: Arc::default(),
+            lookup,
+        }
     }
 
     /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
-    pub(crate) fn outdate(&self, node: u64, until: u64) {
+    pub(crate) fn keep_old_address_until(&self, node: u64, until: u64) {
         if lock(&self.names).are_stale {
-            lock(&self.outdated).insert(node, until);
+            lock(&self.old_address_until).insert(node, until);
         }
     }
 
@@ -60,9 +66,9 @@ impl NetworkState {
         host: Host,
         port: u16,
         entropy: Seed,
-        turnstile: Turnstile,
+        pause_gate: Turnstile,
     ) -> io::Result<Environment> {
-        self.environment_at(self.datagrams.address_of(host)?, port, entropy, turnstile)
+        self.environment_at(self.datagrams.address_of(host)?, port, entropy, pause_gate)
     }
 
     /// Like [`environment`](Self::environment), at any address. An address of no host has the faults of the clients.
@@ -71,11 +77,11 @@ impl NetworkState {
         ip: IpAddr,
         port: u16,
         entropy: Seed,
-        turnstile: Turnstile,
+        pause_gate: Turnstile,
     ) -> io::Result<Environment> {
         Ok(Environment {
             socket: Arc::new(SimSocket::bind(ip, port, self.datagrams.clone())?),
-            runtime: Arc::new(PausableRuntime(turnstile)),
+            runtime: Arc::new(PausableRuntime(pause_gate)),
             resolver: Arc::new(SimResolver(self.clone())),
             crypto: provider(),
             wall: Arc::new(SimWall),
@@ -105,7 +111,7 @@ impl Resolver for SimResolver {
         if names.are_stale {
             // The earlier address comes first. While the name is outdated, it is the only one.
             let is_outdated =
-                lock(&self.0.outdated).get(&named.node).is_some_and(|until| sim_millis() < *until);
+                lock(&self.0.old_address_until).get(&named.node).is_some_and(|until| sim_millis() < *until);
             let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
             addresses.insert(0, SocketAddr::new(earlier.into(), name.port()));
             addresses.truncate(if is_outdated { 1 } else { 2 });

@@ -50,10 +50,10 @@ impl Turnstile {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = T> + Send>> {
-        let turnstile = self.clone();
+        let pause_gate = self.clone();
         let mut task = Box::pin(task);
         Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
-            let mut state = lock(&turnstile.0);
+            let mut state = lock(&pause_gate.0);
             if state.is_closed || state.is_blocked {
                 state.waiting.push(cx.waker().clone());
                 return Poll::Pending;
@@ -69,8 +69,8 @@ pub(crate) struct Blocked(Turnstile);
 
 impl Drop for Blocked {
     fn drop(&mut self) {
-        let Blocked(turnstile) = self;
-        let mut state = lock(&turnstile.0);
+        let Blocked(pause_gate) = self;
+        let mut state = lock(&pause_gate.0);
         state.is_blocked = false;
         for waker in state.waiting.drain(..) {
             waker.wake();

@@ -119,7 +119,7 @@ impl Site {
         durable: Durable,
         seed: Seed,
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
-        let listen = |port, seed| self.wires.environment(Host(host), port, seed, hardware.turnstile.clone());
+        let listen = |port, seed| self.wires.environment(Host(host), port, seed, hardware.pause_gate.clone());
         let gossip = config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0)));
         Ok(Parts {
             gossip: gossip.transpose()?,
@@ -153,11 +153,11 @@ impl Site {
         seed: Seed,
     ) -> impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + use<> {
         let wires = self.wires.clone();
-        let turnstile = hardware.turnstile.clone();
+        let pause_gate = hardware.pause_gate.clone();
         let opened = AtomicU64::new(0);
         move |bind| {
             let seed = seed.child("client", opened.fetch_add(1, Ordering::Relaxed));
-            wires.environment(Host(host), bind.port(), seed, turnstile.clone())
+            wires.environment(Host(host), bind.port(), seed, pause_gate.clone())
         }
     }
 }

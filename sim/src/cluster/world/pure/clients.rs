@@ -45,7 +45,7 @@ impl<A: Application> World<A> {
             wakes_at,
             local_node,
         });
-        self.queue.push(wakes_at, Event::ClientWakes { client: number });
+        self.queue.push(wakes_at, Event::ClientTimer { client: number });
     }
 
     /// Replaces the random streams of the clients.
@@ -58,7 +58,7 @@ impl<A: Application> World<A> {
     /// Wakes all clients, because the time of their work is over.
     pub(super) fn wake_clients(&mut self) {
         for client in &self.clients {
-            self.queue.push(self.now, Event::ClientWakes { client: client.number });
+            self.queue.push(self.now, Event::ClientTimer { client: client.number });
         }
     }
 
@@ -71,7 +71,7 @@ impl<A: Application> World<A> {
         let now = self.instant();
         let client = &mut self.clients[index_of(number)];
         if client.paused_until > self.now {
-            return self.queue.push(client.paused_until, Event::ClientWakes { client: number });
+            return self.queue.push(client.paused_until, Event::ClientTimer { client: number });
         }
         if client.wakes_at <= self.now {
             client.wakes_at = u64::MAX;
@@ -143,7 +143,7 @@ impl<A: Application> World<A> {
         let wakes_at = wakes_at.min(deadline).max(self.now + 1);
         if wakes_at < client.wakes_at {
             client.wakes_at = wakes_at;
-            self.queue.push(wakes_at, Event::ClientWakes { client: client.number });
+            self.queue.push(wakes_at, Event::ClientTimer { client: client.number });
         }
     }
 

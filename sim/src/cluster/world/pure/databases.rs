@@ -104,7 +104,7 @@ impl<A: Application> World<A> {
         }
         if self.scenario.shape.link_kbits > 0 {
             self.phases.await_state(
-                self.stage.planned(),
+                self.workload.planned(),
                 fetched,
                 self.now / MILLISECOND,
                 &mut self.checkers,

@@ -143,7 +143,7 @@ impl<A: Application> World<A> {
         if let Some(fault) = self.hosts[index].pending_crash.filter(is_due) {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
-            self.queue.push(at, Event::Cut { fault_index: fault });
+            self.queue.push(at, Event::PowerCut { fault_index: fault });
         }
     }
 

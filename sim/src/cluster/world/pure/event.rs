@@ -38,9 +38,9 @@ pub(super) enum Event {
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip request arrives.
-    Asked { node: u64, requester: Requester, question: Question },
+    GossipRequest { node: u64, requester: Requester, question: Question },
     /// A node reads its wall clock.
-    Wall { node: u64, process: u64 },
+    WallClockTick { node: u64, process: u64 },
     /// The timer of a node fires. Its deadline may have passed.
     Timer { node: u64, process: u64 },
     /// The request of a client arrives at a node.
@@ -48,15 +48,15 @@ pub(super) enum Event {
     /// A client learns the outcome of an attempt.
     Answer { attempt: Attempt, outcome: Result<Reply, Failure> },
     /// The timer of a client fires.
-    ClientWakes { client: u64 },
+    ClientTimer { client: u64 },
     /// The process of a node starts.
     Start { node: u64 },
     /// A fault of the plan begins or ends.
-    Switch { fault_index: usize, begins: bool },
+    ToggleFault { fault_index: usize, begins: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
-    Copy { fault_index: usize },
+    CopyDisk { fault_index: usize },
     /// A fault cuts the power of a node, unless that has happened already.
-    Cut { fault_index: usize },
+    PowerCut { fault_index: usize },
     /// The power of a node fails soon after it has restarted from a failure.
     Outage { node: u64, process: u64 },
     /// A faulty member sends a forged message.
@@ -68,7 +68,7 @@ pub(super) enum Event {
     /// A node is restarted with another version.
     Version { node: u64 },
     /// A node has finished the work of its last step.
-    Worked { node: u64, process: u64 },
+    WorkDone { node: u64, process: u64 },
     /// The executor of a node has carried out its task, for at most `count` entries or queries.
     Executed { node: u64, process: u64, count: u64 },
     /// The leader receives the next commands of the backlog.
@@ -88,7 +88,7 @@ impl Event {
         match self {
             Event::Message { to: node, .. }
             | Event::Datagram { to: node, .. }
-            | Event::Asked { node, .. }
+            | Event::GossipRequest { node, .. }
             | Event::Request { node, .. } => Some((*node, None)),
             Event::Dial { node, process, .. }
             | Event::LinkLost { node, process, .. }
@@ -97,7 +97,7 @@ impl Event {
             | Event::Executed { node, process, .. }
             | Event::UpkeepDone { node, process, .. }
             | Event::Read { node, process, .. }
-            | Event::Wall { node, process }
+            | Event::WallClockTick { node, process }
             | Event::Timer { node, process } => Some((*node, Some(*process))),
             _ => None,
         }

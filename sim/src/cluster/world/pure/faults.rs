@@ -20,11 +20,11 @@ const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
 impl<A: Application> World<A> {
     pub(super) fn schedule_faults(&mut self) {
         for (fault_index, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::Switch { fault_index, begins: true });
-            self.queue.push(window.ends * MILLISECOND, Event::Switch { fault_index, begins: false });
+            self.queue.push(window.begins * MILLISECOND, Event::ToggleFault { fault_index, begins: true });
+            self.queue.push(window.ends * MILLISECOND, Event::ToggleFault { fault_index, begins: false });
             if let Fault::OldDisk { age, .. } = &window.fault {
                 let at = window.begins.saturating_sub(*age);
-                self.queue.push(at * MILLISECOND, Event::Copy { fault_index });
+                self.queue.push(at * MILLISECOND, Event::CopyDisk { fault_index });
             }
         }
     }
@@ -50,12 +50,12 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
                 self.host(*node).pending_crash = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::Cut { fault_index });
+                self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
             }
             // Half of the restarts happen while the disk renames files, if it does so soon.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
                 self.host(*node).pending_crash = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::Cut { fault_index });
+                self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
             }
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),

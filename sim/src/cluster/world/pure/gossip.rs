@@ -37,7 +37,7 @@ impl<A: Application> World<A> {
         if !needs_wall_clock || !self.host(node).runs(process) {
             return;
         }
-        self.queue.push(now + WALL_INTERVAL, Event::Wall { node, process });
+        self.queue.push(now + WALL_INTERVAL, Event::WallClockTick { node, process });
         let input = self.read_wall_clock(node);
         self.feed(node, input);
     }
@@ -106,8 +106,10 @@ impl<A: Application> World<A> {
         let Some(to) = node_of(to.address) else { return };
         let Some(delay) = self.gossip_delays(node, to, 0).first().copied() else { return };
         let at = self.now + delay * MICROSECOND;
-        self.queue
-            .push(at, Event::Asked { node: to, requester: Requester { node, process, call }, question });
+        self.queue.push(
+            at,
+            Event::GossipRequest { node: to, requester: Requester { node, process, call }, question },
+        );
     }
 
     fn resolve(&mut self, node: u64, name: PeerName) {

@@ -43,7 +43,7 @@ impl<A: Application> World<A> {
         self.checkers.operator_stops(self.roster.id(node));
         self.roster.stop(node);
         let until = self.now + LEAVE_TIMEOUT;
-        let Some(process) = &mut self.host(node).process else { return self.stage.has_stopped(node) };
+        let Some(process) = &mut self.host(node).process else { return self.workload.has_stopped(node) };
         process.shutdown_deadline = Some(until);
         let process = process.number;
         self.queue.push(self.now, Event::Input { node, process, input: Input::Leave.into() });

@@ -328,7 +328,7 @@ impl<A: Application> World<A> {
         }
         self.clear_links(node);
         if ended.shutdown_deadline.is_some() {
-            self.stage.has_stopped(node);
+            self.workload.has_stopped(node);
         }
         for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
             let millis_max = if ended.shutdown_deadline.is_some() { 20 } else { 2000 };

@@ -12,7 +12,7 @@
 //!   WriteDone┤► disks:    batches, or a faulty real store       │
 //!   Answer ──┤► clients:  the client machine, the history       │
 //!   Programs ┤► programs: the async client, on a paused clock   │
-//!   Switch ──┤► faults:   the plan of faults                    │
+//!   Toggle ──┤► faults:   the plan of faults                    │
 //!            └──────────────────────────────────────────────────┘
 //!                  every input and output ─► checkers, trace, coverage marks
 //! ```
@@ -84,7 +84,7 @@ use crate::cluster::checkers::{Checkers, Exemption};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::releases::Release;
 use crate::cluster::scenario::Scenario;
-use crate::cluster::storage::offline::Copy;
+use crate::cluster::storage::offline::OfflineBackup;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
@@ -153,7 +153,7 @@ pub struct World<A: Application> {
     clients: Vec<Client<A::Memory>>,
     /// `None` without programs, and once all have ended.
     programs: Option<program_runtime::Running>,
-    stage: WorldHandle,
+    workload: WorldHandle,
     /// Clients with the hosts to which they are connected.
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
@@ -179,7 +179,7 @@ pub struct World<A: Application> {
     /// The host of which the spare one is a clone.
     cloned: Option<u64>,
     /// Backups, by the index of the restore in the plan of faults.
-    backups: SortedMap<usize, Copy>,
+    backups: SortedMap<usize, OfflineBackup>,
     events: u64,
     elections: u64,
     restarts: u64,
@@ -212,7 +212,7 @@ impl<A: Application> World<A> {
             knobs: shape.knobs(),
             phases: Phases::default(),
             programs: None,
-            stage: WorldHandle::new(shape, &scenario.faults),
+            workload: WorldHandle::new(shape, &scenario.faults),
             connected: BTreeSet::new(),
             links: SortedMap::new(),
             gray_failure: None,
@@ -297,7 +297,7 @@ impl<A: Application> World<A> {
         self.gossip_faults.redraw(seed.child("gossip weather", 0));
         self.choices = Choices::new(seed.child("choices", 0));
         self.redraw_clients();
-        self.stage.redraw(seed.child("programs", 0));
+        self.workload.redraw(seed.child("programs", 0));
     }
 
     /// Handles the next event. Returns `false` if the run is over.
@@ -395,25 +395,27 @@ impl<A: Application> World<A> {
                 self.deliver(node, input);
             }
             Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),
-            Event::Asked { node, requester, question } => self.on_gossip_request(node, requester, question),
-            Event::Wall { node, process } => {
+            Event::GossipRequest { node, requester, question } => {
+                self.on_gossip_request(node, requester, question)
+            }
+            Event::WallClockTick { node, process } => {
                 self.update_wall_clock(node, process);
                 self.complete_step(node);
             }
             Event::Timer { node, .. } => self.on_timer(node),
             Event::Request { node, attempt, request } => self.on_request(node, attempt, request),
             Event::Answer { attempt, outcome } => self.on_client_outcome(attempt, outcome),
-            Event::ClientWakes { client } => self.on_client_timer(client),
+            Event::ClientTimer { client } => self.on_client_timer(client),
             Event::Start { node } => self.start(node),
-            Event::Switch { fault_index, begins } => self.toggle_fault(fault_index, begins),
-            Event::Copy { fault_index } => self.copy_disk(fault_index),
-            Event::Cut { fault_index } => self.cut_power(fault_index),
+            Event::ToggleFault { fault_index, begins } => self.toggle_fault(fault_index, begins),
+            Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
+            Event::PowerCut { fault_index } => self.cut_power(fault_index),
             Event::Outage { node, process } => self.on_outage(node, process),
             Event::Forge { fault_index } => self.forge(fault_index),
             Event::Operation { fault_index } => self.continue_operation(fault_index),
             Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
-            Event::Worked { node, process } => self.on_work_done(node, process),
+            Event::WorkDone { node, process } => self.on_work_done(node, process),
             Event::Executed { node, count, .. } => self.execute(node, count),
             Event::Flood => self.flood(),
             Event::Flights => self.replay_flights(),

@@ -23,7 +23,7 @@ impl<A: Application> World<A> {
             return;
         }
         let planned = shape.quorum_until;
-        self.phases.advance(shape, now, &self.history, &self.stage, &mut self.checkers);
+        self.phases.advance(shape, now, &self.history, &self.workload, &mut self.checkers);
         if shape.work_until == now {
             self.wake_clients();
             return self.check_end();

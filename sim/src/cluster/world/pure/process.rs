@@ -282,7 +282,7 @@ impl<M: StateMachine> Process<M> {
             (Program::Present(_), arrival) => self.work(|driven| driven.handle(now, arrival)),
             (Program::Released(released), Arrival::Input(input)) => {
                 let turn = released.node.handle(now, input);
-                released.turn.follow(turn);
+                released.turn.merge(turn);
             }
             (Program::Released(_), Arrival::Result(_)) => {
                 unreachable!("an earlier release runs its own tasks")
@@ -298,7 +298,7 @@ impl<M: StateMachine> Process<M> {
             Program::Present(_) => self.work(|driven| driven.machine.handle_timeout(now)),
             Program::Released(released) => {
                 let turn = released.node.handle_timeout(now);
-                released.turn.follow(turn);
+                released.turn.merge(turn);
             }
         }
     }

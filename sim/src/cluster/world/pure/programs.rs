@@ -37,7 +37,7 @@ impl<A: Application> World<A> {
             ..RequestQueues::default()
         })));
         let site: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
-        let programs = Programs::of(&self.scenario, &self.app, &self.stage, &site);
+        let programs = Programs::of(&self.scenario, &self.app, &self.workload, &site);
         if programs.is_empty() {
             return;
         }
@@ -73,9 +73,9 @@ impl<A: Application> World<A> {
     pub(super) fn run_programs(&mut self) {
         let now = self.now / MILLISECOND;
         let Some(mut programs) = self.programs.take_if(|programs| programs.due == now) else { return };
-        self.stage.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
+        self.workload.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
-        for event in self.stage.take_acts() {
+        for event in self.workload.take_acts() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
             }

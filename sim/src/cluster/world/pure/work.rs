@@ -58,7 +58,7 @@ impl<A: Application> World<A> {
         let Some(process) = host.process.as_ref().map(|process| process.number) else { return };
         host.busy_until = until;
         host.waiting.get_or_insert_default();
-        self.queue.push(until, Event::Worked { node, process });
+        self.queue.push(until, Event::WorkDone { node, process });
     }
 
     /// Resumes a node after its work, unless it has started more work since.

@@ -65,7 +65,7 @@ impl WorkloadEnvironment for ClientHost {
 
 /// Returns the actor of the application in the process of a node. It uses only the client of that node.
 pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
-    let mut actor = shared.stage.actor(&client_host(shared, Vec::new()), seed);
+    let mut actor = shared.workload.actor(&client_host(shared, Vec::new()), seed);
     actor.node = Some(node);
     actor
 }
@@ -79,7 +79,7 @@ fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnv
 
 /// Runs all clients until their work is done.
 pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<(), Box<dyn Error>> {
-    let Shared { site: Site { seed, shape, trace, .. }, app, stage, history, .. } = shared.clone();
+    let Shared { site: Site { seed, shape, trace, .. }, app, workload, history, .. } = shared.clone();
     let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved = Names { have_moved: true, ..Names::default() };
     let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
@@ -89,7 +89,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     }
     let host = client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
-    tasks.spawn(Programs::of(&scenario, &app, &stage, &host).run());
+    tasks.spawn(Programs::of(&scenario, &app, &workload, &host).run());
     for number in 1..=shape.clients {
         let seed = seed.child("client", number);
         let short_timeout_client = host.client(Caller::Client, Duration::from_millis(shape.patience), seed);
@@ -101,14 +101,14 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
         let app = app.clone();
         let history = Arc::clone(&history);
         let trace = Arc::clone(&trace);
-        let actor = stage.actor(&host, seed);
+        let actor = workload.actor(&host, seed);
         tasks.spawn(
             Worker { number, app, short_timeout_client, long_timeout_client, history, trace, actor }
                 .run(seed),
         );
     }
     if shape.has_noisy_neighbor {
-        let actor = stage.actor(&host, seed);
+        let actor = workload.actor(&host, seed);
         tasks.spawn(Neighbor { actor, wires: shared.site.wires.clone(), renewals: shared.renewals }.run());
     }
     while let Some(ended) = tasks.join_next().await {

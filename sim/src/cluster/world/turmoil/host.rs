@@ -61,7 +61,7 @@ pub(super) async fn run_node(
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
-        let exit = hardware.turnstile.guard(run_process(shared.clone(), host, installation.clone())).await;
+        let exit = hardware.pause_gate.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
         let has_disk_fault = disk_faults.causes_errors();
         match exit.unwrap_or_else(|exit| exit) {
@@ -116,7 +116,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let config = config_of(&shared, host);
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
-    parts.storage.choose_runtime(&hardware.turnstile);
+    parts.storage.choose_runtime(&hardware.pause_gate);
     let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
     let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
     let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
@@ -131,8 +131,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let observers = (probe, Recorder::new(id, shared.clone()));
     let sockets = shared.site.client_sockets(host, &hardware, seed);
     let operator = shared.renewals.credentials(Caller::Operator);
-    let turnstile = hardware.turnstile.clone();
-    let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
+    let pause_gate = hardware.pause_gate.clone();
+    let spawn = move |driver| tokio::spawn(pause_gate.guard(driver));
     let node = RaftNode::start_simulated(
         builder,
         with_boxed_disk(parts),

@@ -15,7 +15,7 @@ impl Run {
     /// Takes what the programs have reported in the last tick, and shows them the next one.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
         lock(&self.shared.site.checkers).note_time_of_leases(self.now * MILLISECOND);
-        for event in self.shared.stage.take_acts() {
+        for event in self.shared.workload.take_acts() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
             let command = event.record(
                 &mut lock(&self.shared.site.checkers),
@@ -30,10 +30,10 @@ impl Run {
             && !self.is_running(host)
         {
             self.stopping = None;
-            self.shared.stage.has_stopped(host);
+            self.shared.workload.has_stopped(host);
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
-        self.shared.stage.show(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
+        self.shared.workload.show(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.

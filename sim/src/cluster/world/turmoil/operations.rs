@@ -97,7 +97,7 @@ impl Run {
         }
     }
 
-    /// Replaces the disk of the founder once all nodes are voters, so that a majority remains without it.
+    /// Replaces the disk of the initial member once all nodes are voters, so that a majority remains without it.
     pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
         let Some(window) =
             self.operation.initial_member_fault.map(|fault_index| self.scenario.faults[fault_index].clone())
@@ -126,7 +126,7 @@ impl Run {
             lock(&self.shared.site.checkers).disk_emptied(node);
         }
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
-        // This is the worst case: with a new key, the founder cannot reset the connections that its peers still use.
+        // This is the worst case: with a new key, the initial member cannot reset the connections that its peers still use.
         *lock(&self.installation(node).certificate) += 1;
         self.pending_restarts.insert(node, self.now + 1);
     }

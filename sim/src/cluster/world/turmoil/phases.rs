@@ -21,7 +21,7 @@ impl Run {
             shape,
             self.now,
             &lock(&self.shared.history),
-            &self.shared.stage,
+            &self.shared.workload,
             &mut lock(&self.shared.site.checkers),
         );
         if shape.quorum_until < planned {

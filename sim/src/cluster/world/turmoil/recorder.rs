@@ -54,7 +54,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         if let Some(ring) = &mut self.ring {
             ring.settled(node);
         }
-        if self.shared.stage.phase() < Phase::Over {
+        if self.shared.workload.phase() < Phase::Over {
             return;
         }
         self.end_recording();

@@ -19,7 +19,7 @@ use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::storage::offline::Copy;
+use crate::cluster::storage::offline::OfflineBackup;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::stage::WorldHandle;
 use crate::cluster::world::database::is_on_disk;
@@ -70,8 +70,8 @@ struct PendingCrash {
 pub(super) struct Operation {
     /// Whether the forced recovery has started. It does only if the survivor is a member.
     pub(super) has_begun: bool,
-    pub(super) backup: Option<Copy>,
-    /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
+    pub(super) backup: Option<OfflineBackup>,
+    /// Index of the fault that replaces the disk of the initial member, until all other nodes have joined.
     pub(super) initial_member_fault: Option<usize>,
 }
 
@@ -116,13 +116,13 @@ impl Run {
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
         let is_on_disk = is_on_disk(&app);
-        let stage = WorldHandle::new(&shape, &scenario.faults);
+        let workload = WorldHandle::new(&shape, &scenario.faults);
         let trace = Arc::new(Mutex::new(trace));
         let shape = Shape { offloads: shape.offloads || is_on_disk, ..shape };
         let shared = Shared {
             site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
             roster: Arc::new(Mutex::new(roster)),
-            stage,
+            workload,
             enrolled: Arc::default(),
             is_on_disk,
             app,
@@ -254,7 +254,7 @@ impl Run {
             Fault::DiskWiped { node } => {
                 self.crash(sim, *node, Cut::Killed);
                 let held = lock(&self.hardware(*node).disk).empty();
-                self.shared.site.wires.outdate(*node, self.scenario.shape.faults_until);
+                self.shared.site.wires.keep_old_address_until(*node, self.scenario.shape.faults_until);
                 lock(&self.shared.site.checkers).disk_emptied(*node);
                 if held {
                     self.count_effect(*node, kind);
@@ -277,7 +277,7 @@ impl Run {
                 }
             }
             Fault::Pause { node } => {
-                self.hardware(*node).turnstile.close();
+                self.hardware(*node).pause_gate.close();
                 self.count_effect(*node, kind);
             }
             Fault::ClockJump { node, ahead } => {
@@ -313,7 +313,7 @@ impl Run {
             | Fault::DiskWiped { node }
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => sim.bounce(host_name(*node)),
-            Fault::Pause { node } => self.hardware(*node).turnstile.open(),
+            Fault::Pause { node } => self.hardware(*node).pause_gate.open(),
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * MILLISECOND, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 self.hardware(*node).switch_disk_fault(&window.fault, false, self.scenario.seed);
@@ -363,7 +363,7 @@ impl Run {
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let ended = lock(&hardware.disk).cut(cut, &mut random);
         lock(&self.shared.site.marks).started(node);
-        hardware.turnstile.open();
+        hardware.pause_gate.open();
         sim.crash(host_name(node));
         ended
     }

@@ -26,7 +26,7 @@ pub(super) struct Shared {
     /// Whether the application keeps its state on disk.
     pub(super) is_on_disk: bool,
     pub(super) roster: Arc<Mutex<Roster>>,
-    pub(super) stage: WorldHandle,
+    pub(super) workload: WorldHandle,
     pub(super) renewals: Renewals,
     pub(super) enrolled: Enrolled,
     pub(super) history: Arc<Mutex<History>>,
@@ -40,7 +40,7 @@ pub(super) struct Shared {
 #[derive(Clone)]
 pub(super) struct Installation {
     pub(super) hardware: Hardware,
-    /// Number of the node's certificate. A founder gets a new one with a new disk.
+    /// Number of the node's certificate. An initial member gets a new one with a new disk.
     pub(super) certificate: Arc<Mutex<u64>>,
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop: Arc<Mutex<Weak<Notify>>>,
