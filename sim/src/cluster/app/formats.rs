@@ -41,7 +41,10 @@ pub(crate) fn is_account(key: &[u8]) -> bool {
 
 /// Decodes a command, if it is a transaction of this workload.
 pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
-    codec::decode(command.get(1..).filter(|_| is_transaction(command))?).ok()
+    if !is_transaction(command) {
+        return None;
+    }
+    codec::decode(command.get(1..)?).ok()
 }
 
 /// Returns the start of the value of a record, for a producer that sends its records in the order of their numbers.
@@ -53,16 +56,16 @@ pub(crate) fn ordered_value(producer: u64, number: u64) -> Vec<u8> {
 pub(crate) fn origin_of(value: &[u8]) -> Option<(u64, u64)> {
     let word = value.strip_prefix(b"record ")?.split(|byte| *byte == b' ').next()?;
     let (producer, number) = str::from_utf8(word).ok()?.split_once('/')?;
-    producer.parse().ok().zip(number.parse().ok())
+    Some((producer.parse().ok()?, number.parse().ok()?))
 }
 
 /// Decodes the bytes of a batch of either kind.
 pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
-    records::decode(
-        &OpaqueBatch::decode(bytes).ok()?.map_or_else(|| bytes.clone(), |batch| batch.bytes),
-        count,
-    )
-    .ok()
+    let encoded = match OpaqueBatch::decode(bytes).ok()? {
+        Some(batch) => batch.bytes,
+        None => bytes.clone(),
+    };
+    records::decode(&encoded, count).ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The typed state machine of the built-in application: a ledger of accounts, in two releases.
 //!
-//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, alarms can be set, and snapshots have another
-//! layout. The ledger also has two defects that programs trigger on purpose: a query that panics, and a state that it
-//! cannot decode from its own snapshot.
+//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, alarms can be set, and
+//! snapshots have another layout. The ledger also has two defects that programs trigger on purpose: a query that panics,
+//! and a state that it cannot decode from its own snapshot.
 
 use core::time::Duration;
 
@@ -24,6 +24,8 @@ pub const DEFECT: &str = "the ledger has a defect";
 pub const LEDGER: &str = "ledger";
 /// Number of accounts.
 const ACCOUNTS: u64 = 12;
+/// Cost of a transfer from version 2 on.
+const TRANSFER_FEE: u64 = 1;
 
 /// The ledger as it is in a release, 1 or 2.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -44,8 +46,15 @@ pub struct Ledger<const RELEASE: u16> {
 
 impl<const RELEASE: u16> Default for Ledger<RELEASE> {
     fn default() -> Self {
-        let (balances, deposited, encoding, fees, alarms, scribble) = Default::default();
-        Ledger { balances, deposited, encoding, fees, alarms, scribble, cache: Some(0) }
+        Ledger {
+            balances: SharedMap::default(),
+            deposited: 0,
+            encoding: Encoding::default(),
+            fees: 0,
+            alarms: Alarms::default(),
+            scribble: 0,
+            cache: Some(0),
+        }
     }
 }
 
@@ -129,7 +138,10 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
         }
         let held = self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees;
         let deposited = self.deposited;
-        (held == deposited).then_some(()).ok_or_else(|| format!("the ledger holds {held} of {deposited}"))
+        if held != deposited {
+            return Err(format!("the ledger holds {held} of {deposited}"));
+        }
+        Ok(())
     }
 
     fn balance(&self, account: &str) -> u64 {
@@ -186,7 +198,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
                 self.credit(account, amount)
             }
             Command::Transfer(from, to, amount) => {
-                let fee = u64::from(context.version >= 2);
+                let fee = if context.version >= 2 { TRANSFER_FEE } else { 0 };
                 if let Some(left) = self.balance(&from).checked_sub(amount + fee) {
                     self.balances.insert(from.clone(), left);
                     self.credit(to, amount);
@@ -238,7 +250,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn restored(&mut self, previous: &mut Self) {
-        self.cache = previous.cache.map(|_| self.deposited);
+        self.cache = previous.cache.is_some().then_some(self.deposited);
     }
 
     fn save(&self, version: u16) -> Vec<u8> {

@@ -11,15 +11,15 @@ pub(crate) const PROGRAMS: &str = "programs";
 /// A name that stands for every topic.
 pub(crate) const TOPIC: &str = "topic";
 
-/// The keys that tenants use, each with the resource to which it belongs.
-pub(crate) const KEYS: [(&str, Resource, &str); 7] = [
-    ("t/a/0", Resource::Key, "t/a/0"),
-    ("t/a/1", Resource::Key, "t/a/1"),
-    ("t/b/0", Resource::Key, "t/b/0"),
-    ("rivven/barrier/4/t/a//0", Resource::Lock, "t/a/"),
-    ("rivven/barrier/4/t/b//0", Resource::Lock, "t/b/"),
-    ("rivven/position/t%2Fa%2F/x/0", Resource::Group, "t/a/"),
-    ("rivven/position/t%2Fb%2F/x/0", Resource::Group, "t/b/"),
+/// The keys that tenants use.
+pub(crate) const KEYS: [TenantKey; 7] = [
+    TenantKey { key: "t/a/0", resource: Resource::Key, name: "t/a/0" },
+    TenantKey { key: "t/a/1", resource: Resource::Key, name: "t/a/1" },
+    TenantKey { key: "t/b/0", resource: Resource::Key, name: "t/b/0" },
+    TenantKey { key: "rivven/barrier/4/t/a//0", resource: Resource::Lock, name: "t/a/" },
+    TenantKey { key: "rivven/barrier/4/t/b//0", resource: Resource::Lock, name: "t/b/" },
+    TenantKey { key: "rivven/position/t%2Fa%2F/x/0", resource: Resource::Group, name: "t/a/" },
+    TenantKey { key: "rivven/position/t%2Fb%2F/x/0", resource: Resource::Group, name: "t/b/" },
 ];
 
 /// Name of the lock, the election, the semaphore and the service.
@@ -27,6 +27,14 @@ pub(crate) const RECIPE: &str = "work";
 
 /// Name of the topic that is created first.
 pub(crate) const FIRST_TOPIC: &str = "topic-0";
+
+/// A key, with the kind and the name of the resource to which it belongs.
+#[derive(Clone, Copy)]
+pub(crate) struct TenantKey {
+    pub(crate) key: &'static str,
+    pub(crate) resource: Resource,
+    pub(crate) name: &'static str,
+}
 
 /// Returns the grants that the other programs need.
 pub(crate) fn grants_of_programs() -> Vec<Grant> {

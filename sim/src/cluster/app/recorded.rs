@@ -120,18 +120,17 @@ pub struct SessionEnd {
 impl<M> Recorded<M> {
     /// Wraps a state machine. Calls are recorded only if `records` is true.
     pub fn new(machine: M, records: bool) -> Recorded<M> {
-        let (ended, wrong_results, has_default_methods, marks, condition, silent) = Default::default();
         Recorded {
             machine,
             executed: records.then(RefCell::default),
-            ended,
+            ended: RefCell::default(),
             changes: None,
-            wrong_results,
-            has_default_methods,
+            wrong_results: Cell::new(None),
+            has_default_methods: false,
             has_tickets: true,
-            marks,
-            condition,
-            silent,
+            marks: Cell::default(),
+            condition: Cell::default(),
+            silent: RefCell::default(),
             limits: None,
         }
     }
@@ -144,19 +143,15 @@ impl<M> Recorded<M> {
     /// Copies from `other` the recorded calls that the checkers have not yet taken.
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
-        let executed = other.executed.clone();
-        let ended = other.ended.clone();
-        let wrong_results = other.wrong_results.clone();
-        let marks = other.marks.clone();
         Recorded {
             machine: self.machine,
-            executed,
-            ended,
+            executed: other.executed.clone(),
+            ended: other.ended.clone(),
             changes: other.changes.clone(),
-            wrong_results,
+            wrong_results: other.wrong_results.clone(),
             has_default_methods: other.has_default_methods,
             has_tickets: other.has_tickets,
-            marks,
+            marks: other.marks.clone(),
             condition: other.condition.clone(),
             silent: other.silent.clone(),
             limits: other.limits.clone(),
@@ -184,7 +179,10 @@ impl<M> Recorded<M> {
 
     /// Returns a command as its client has created it.
     fn bare<'a>(&self, command: &'a [u8]) -> &'a [u8] {
-        Ticket::unwrap(command).filter(|_| self.has_tickets).map_or(command, |(_, bare)| bare)
+        match Ticket::unwrap(command) {
+            Some((_, bare)) if self.has_tickets => bare,
+            Some(_) | None => command,
+        }
     }
 
     /// Sets whether it records all changes.
@@ -342,10 +340,18 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             let command = Bytes::copy_from_slice(command);
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
-        let Some(count) = self.wrong_results.get().filter(|_| command == probe()) else { return Ok(answer) };
-        if let (Some(stored), Some(silent)) = (self.machine.stored(), self.silent.get_mut()) {
+        let Some(count) = self.wrong_results.get() else { return Ok(answer) };
+        if command != probe() {
+            return Ok(answer);
+        }
+        if let Some(stored) = self.machine.stored()
+            && let Some(silent) = self.silent.get_mut()
+        {
             let silent = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
-            self.wrong_results.set(Some(count + u64::from(stored.tamper(context, silent))));
+            let has_tampered = stored.tamper(context, silent);
+            if has_tampered {
+                self.wrong_results.set(Some(count + 1));
+            }
             return Ok(answer);
         }
         self.wrong_results.set(Some(count + 1));

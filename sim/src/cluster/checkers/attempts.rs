@@ -24,12 +24,12 @@ pub struct Attempts {
     own: Option<PeerName>,
     last: Option<Attempt>,
     /// Time at which each attempt of the present request was sent.
-    sent: SortedMap<(u64, u64), Instant>,
+    sent: SortedMap<AttemptId, Instant>,
     /// That time for the attempt that was answered last. After a silence, it can be an earlier one.
     answered: Instant,
     /// The redirect that the last attempt got: its time, and the node that it names.
     redirect: Option<(Instant, PeerName)>,
-    /// Number of redirects in a row that were followed without a pause.
+    /// Number of redirects in a row that were followed without a backoff.
     followed: u64,
     /// Time at which each node has certainly failed, and at which it may have.
     failed: SortedMap<PeerName, Instant>,
@@ -44,13 +44,25 @@ pub struct Attempts {
     requested: Duration,
 }
 
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct AttemptId {
+    request: u64,
+    /// Counts from 1 within a request.
+    attempt: u64,
+}
+
 struct Attempt {
-    /// Number of the request, and of the attempt.
-    id: (u64, u64),
+    id: AttemptId,
     to: PeerName,
     is_open: bool,
     /// Whether it is a query that goes to the own node only because that is local.
     stays: bool,
+}
+
+impl From<(u64, u64)> for AttemptId {
+    fn from((request, attempt): (u64, u64)) -> AttemptId {
+        AttemptId { request, attempt }
+    }
 }
 
 impl Attempts {
@@ -61,16 +73,17 @@ impl Attempts {
 
     /// Checks an attempt. `id` has the numbers of the request and of the attempt.
     pub fn sends(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
+        let id = AttemptId::from(id);
         self.abandon(now);
         let is_recent = |at: Option<&Instant>, time| at.is_some_and(|at| now < *at + time);
-        let hint = self.redirect.take().filter(|(at, _)| *at == now && id.1 > 1).map(|(_, hint)| hint);
+        let hint = self.redirect.take().filter(|(at, _)| *at == now && id.attempt > 1).map(|(_, hint)| hint);
         self.followed = if hint.is_some() { self.followed + 1 } else { 0 };
         let has_choice =
             self.last.as_ref().is_some_and(|last| !is_recent(self.doubted.get(&last.to), AVOIDED));
-        let is_first_query = id.1 == 1 && matches!(request, Request::Query { .. });
+        let is_first_query = id.attempt == 1 && matches!(request, Request::Query { .. });
         let stays = is_first_query && self.own.as_ref() == Some(to) && self.prefers_another;
         self.last = Some(Attempt { id, to: to.clone(), is_open: true, stays });
-        self.sent.retain(|(request, _), _| *request == id.0);
+        self.sent.retain(|earlier, _| earlier.request == id.request);
         self.sent.insert(id, now);
         self.session = None;
         if let Request::Propose(Proposal::Open { lifetime }) = request {
@@ -107,14 +120,20 @@ impl Attempts {
 
     /// Records the outcome of an attempt, before the client handles it.
     pub fn hears(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
+        let id = AttemptId::from(id);
         self.answered = self.sent.get(&id).copied().unwrap_or(self.answered);
         let Some(last) = self.last.as_mut().filter(|last| last.is_open && last.id == id) else { return };
         last.is_open = false;
         let has_failed = matches!(outcome, Err(_) | Ok(Reply::Unknown));
         let is_own = self.own.as_ref() == Some(&last.to);
-        self.doubted.extend(has_failed.then(|| (last.to.clone(), now)));
-        self.failed.remove(&last.to);
-        self.failed.extend((has_failed && !is_own).then(|| (last.to.clone(), now)));
+        if has_failed {
+            self.doubted.insert(last.to.clone(), now);
+        }
+        if has_failed && !is_own {
+            self.failed.insert(last.to.clone(), now);
+        } else {
+            self.failed.remove(&last.to);
+        }
         if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(hint), .. })) = outcome {
             self.redirect = Some((now, hint.clone()));
         }
@@ -138,14 +157,22 @@ impl Attempts {
             self.lifetimes.insert(*session, self.requested);
             self.session = Some(*session);
         }
-        let (Some(session), Ok(_)) = (self.session, result) else { return Ok(()) };
-        let until = machine.session(session).and_then(|numbers| numbers.time().until());
-        let due = self.lifetimes.get(&session).map(|lifetime| self.answered + *lifetime / 10 * 9);
-        match until.zip(due).filter(|(until, due)| until != due) {
-            None => Ok(()),
-            Some((until, due)) => {
-                broken(Rule::Leases, format!("a client relies on its lease until {until:?}, not {due:?}"))
-            }
+        if result.is_err() {
+            return Ok(());
         }
+        let Some(session) = self.session else { return Ok(()) };
+        let until = machine.session(session).and_then(|numbers| numbers.time().until());
+        // A client relies on nine tenths of the lifetime.
+        let due = self.lifetimes.get(&session).map(|lifetime| self.answered + *lifetime / 10 * 9);
+        if let Some(until) = until
+            && let Some(due) = due
+            && until != due
+        {
+            return broken(
+                Rule::Leases,
+                format!("a client relies on its lease until {until:?}, not {due:?}"),
+            );
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! (Ours) Judges the calls of all programs, and the elections of a run that is on trial.
+//! (Ours) Checks the calls of all programs, and the elections of a run in liveness mode (a `Trial`).
 
 use core::time::Duration;
 
@@ -105,11 +105,11 @@ impl Checkers {
         self.exempt(Exemption::FounderMissing);
     }
 
-    /// Returns the founders whose disk was damaged before the cluster had formed, once that is overdue. Their refusal
-    /// advises to empty the data folder.
+    /// Returns the initial members whose disk was damaged before the cluster had formed, once that is overdue. Their
+    /// refusal advises to empty the data directory.
     pub fn stuck_founders(&mut self, shape: &Shape, now: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
-        let exists = self.latest_leader.1 != 0 || (1..=shape.founders()).any(|node| self.is_member(node));
+        let exists = self.latest_leader.node != 0 || (1..=shape.founders()).any(|node| self.is_member(node));
         if now < shape.faults_until + FORMING_TIME || exists {
             return Vec::new();
         }

@@ -30,7 +30,14 @@ const LOST_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
 const STEPS_APART: Duration = Duration::from_millis(200);
 
-/// A time in which a leader has run without appending.
+/// The time of an entry, either in cluster time or in simulated time.
+#[derive(Clone, Copy, Default)]
+struct EntryTime {
+    index: LogIndex,
+    time: Duration,
+}
+
+/// A period in which a leader has run without appending.
 #[derive(Clone, Copy, Default)]
 struct Quiet {
     term: Term,
@@ -43,7 +50,7 @@ struct Quiet {
 #[derive(Clone, Copy, Default)]
 struct Idle {
     /// Index of the last entry with a time, and when the follower wrote it.
-    since: Option<(LogIndex, Duration)>,
+    since: Option<EntryTime>,
     /// Arrival of the heartbeat that it has not answered yet, and of the last one that it has.
     heard: Option<Duration>,
     answered: Duration,
@@ -67,7 +74,7 @@ pub struct ClusterTime {
     /// Time that the leader of each term must add to that of the last entry, whose index is given, too.
     owed: SortedMap<Term, (LogIndex, Duration)>,
     /// Index and time of the last committed entry that has a time.
-    last: (LogIndex, Duration),
+    last: EntryTime,
     /// Simulated time at which that entry was appended.
     last_appended: Duration,
     /// Time at which the slowest entry was appended.
@@ -76,7 +83,7 @@ pub struct ClusterTime {
     pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open.
     has_deadline: bool,
-    /// The present such time, and the longest one since the last committed entry with a time.
+    /// The leader's current idle period, and the longest one since the last committed entry with a time.
     quiet: Quiet,
     longest: Quiet,
 }
@@ -128,7 +135,7 @@ impl ClusterTime {
                     .entries
                     .last()
                     .filter(|last| last.command().and_then(|entry| time_in(entry)).is_some());
-                idle.since = last.map(|last| (last.at.index, now));
+                idle.since = last.map(|last| EntryTime { index: last.at.index, time: now });
             }
             Output::SaveSnapshot(snapshot) => idle.compacted = snapshot.at.index,
             Output::Send {
@@ -142,11 +149,13 @@ impl ClusterTime {
                 }
             }
             Output::Event(Event::Standing(standing)) if standing.role == Role::Leader => {
-                let since = idle.since.take().filter(|(index, _)| *index > idle.compacted);
-                self.owed.remove(&standing.term);
-                self.owed.extend(
-                    since.map(|(index, since)| (standing.term, (index, idle.until.saturating_sub(since)))),
-                );
+                if let Some(since) = idle.since.take()
+                    && since.index > idle.compacted
+                {
+                    self.owed.insert(standing.term, (since.index, idle.until.saturating_sub(since.time)));
+                } else {
+                    self.owed.remove(&standing.term);
+                }
             }
             _ => {}
         }
@@ -162,7 +171,8 @@ impl ClusterTime {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         self.time = self.time.max(time.elapsed());
-        let (index, before) = core::mem::replace(&mut self.last, (at.index, time.elapsed()));
+        let EntryTime { index, time: before } = self.last;
+        self.last = EntryTime { index: at.index, time: time.elapsed() };
         let appended = self.appended.range((at.term, at.index)..).next();
         let appended = appended.filter(|((term, _), _)| *term == at.term).map(|(_, appended)| *appended);
         self.measured_since = self.last_appended;
@@ -180,7 +190,9 @@ impl ClusterTime {
             return broken(Rule::Leases, what);
         }
         self.has_deadline |= level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION);
-        if let Some((_, owed)) = self.owed.remove(&at.term).filter(|(after, _)| *after == index)
+        let owed = self.owed.remove(&at.term);
+        if let Some((after, owed)) = owed
+            && after == index
             && time.elapsed() + ROUNDING < before + owed
         {
             let what = format!(

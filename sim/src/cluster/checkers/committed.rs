@@ -131,6 +131,7 @@ impl Committed {
     }
 
     fn is_held(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
+        // Other entries may also be committed by the previous membership, until the leader has applied the change.
         let deciders = if logs.change(at).is_some() { 1 } else { 2 };
         self.members.range(..at.index).rev().take(deciders).any(|(_, members)| {
             let holds = |node: &NodeId| promises.has_held(node.value(), at.index, at.term);

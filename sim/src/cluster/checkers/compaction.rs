@@ -33,11 +33,19 @@ struct Log {
     /// First entry in memory at the end of the last step.
     first: Option<LogIndex>,
     /// Index and length of the last snapshot that the node has saved.
-    saved: (LogIndex, u64),
+    snapshot_index: LogIndex,
+    snapshot_bytes: u64,
     /// Whether that snapshot has become durable in this step.
     is_new: bool,
-    /// The snapshot that each follower receives, and when it last acknowledged a part.
-    transfers: SortedMap<u64, (LogIndex, Option<Duration>)>,
+    /// The snapshot transfer to each follower.
+    transfers: SortedMap<u64, Transfer>,
+}
+
+#[derive(Default)]
+struct Transfer {
+    snapshot_index: LogIndex,
+    /// Time at which the follower last acknowledged a part.
+    acknowledged_at: Option<Duration>,
 }
 
 impl Compaction {
@@ -69,7 +77,8 @@ impl Compaction {
                 message: Message::Transfer(SnapshotMessage::Received { at, is_done, .. }),
             } => {
                 if let Some(transfer) = log.transfers.get_mut(&from.value()) {
-                    transfer.1 = (transfer.0 == at.index && !is_done).then_some(now);
+                    let is_progress = transfer.snapshot_index == at.index && !is_done;
+                    transfer.acknowledged_at = is_progress.then_some(now);
                 }
             }
             Input::Message {
@@ -87,7 +96,8 @@ impl Compaction {
         let log = self.nodes.entry(node).or_default();
         match output {
             Output::SaveSnapshot(snapshot) => {
-                log.saved = (snapshot.at.index, to_u64(snapshot.state.len()));
+                log.snapshot_index = snapshot.at.index;
+                log.snapshot_bytes = to_u64(snapshot.state.len());
                 log.is_new = false;
             }
             Output::Send {
@@ -95,7 +105,9 @@ impl Compaction {
                 message: Message::Transfer(SnapshotMessage::Part { parcel, .. }),
             } if parcel.membership.contains(*to) => {
                 let transfer = log.transfers.entry(to.value()).or_default();
-                *transfer = (parcel.at.index, transfer.1.filter(|_| transfer.0 == parcel.at.index));
+                if transfer.snapshot_index != parcel.at.index {
+                    *transfer = Transfer { snapshot_index: parcel.at.index, acknowledged_at: None };
+                }
             }
             Output::Event(Event::Standing(_)) => log.transfers.clear(),
             Output::Event(Event::Membership(members)) => {
@@ -110,14 +122,14 @@ impl Compaction {
         let log = self.nodes.entry(node).or_default();
         let before = core::mem::replace(&mut log.first, first);
         let is_new = core::mem::take(&mut log.is_new);
-        let (Some(before), Some(first), Some(retained_bytes)) = (before, first, self.retained_bytes) else {
-            return Ok(());
-        };
+        let Some(before) = before else { return Ok(()) };
+        let Some(first) = first else { return Ok(()) };
+        let Some(retained_bytes) = self.retained_bytes else { return Ok(()) };
         if !is_new || first <= before {
             return Ok(());
         }
-        let end = log.saved.0;
-        let most = retained_bytes.max(log.saved.1);
+        let end = log.snapshot_index;
+        let most = retained_bytes.max(log.snapshot_bytes);
         let bytes = |range: RangeInclusive<LogIndex>| {
             let known = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
             known.map(|(_, length)| length).sum::<u64>()
@@ -128,10 +140,11 @@ impl Compaction {
             return broken(Rule::Resources, what);
         }
         let is_known = self.lengths.last_key_value().is_some_and(|(last, _)| *last >= end);
-        for (follower, (at, acknowledged)) in &log.transfers {
-            let is_active = acknowledged.is_some_and(|acknowledged| now <= acknowledged + RECENT);
+        for (follower, Transfer { snapshot_index: at, acknowledged_at }) in &log.transfers {
+            let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + RECENT);
             let needed = bytes(at.next()..=end) + end.value().saturating_sub(at.value()) * OVERHEAD;
-            if is_known && is_active && (before..first).contains(&at.next()) && needed <= most {
+            let drops_needed_entries = (before..first).contains(&at.next()) && needed <= most;
+            if is_known && is_active && drops_needed_entries {
                 let what = format!(
                     "node {node} drops the entries after {at}, whose snapshot it sends to {follower}"
                 );

@@ -136,10 +136,12 @@ impl CompleteCopies {
         if self.is_behind || at.index <= self.applied {
             return Ok(());
         }
-        let content = self.written.remove(&at).filter(|_| at.index == self.applied.next());
-        let Some(content) = content else {
-            self.is_behind = true;
-            return Ok(());
+        let content = match self.written.remove(&at) {
+            Some(content) if at.index == self.applied.next() => content,
+            Some(_) | None => {
+                self.is_behind = true;
+                return Ok(());
+            }
         };
         self.applied = at.index;
         while self.written.pop_first_if(|first, _| first.index <= at.index).is_some() {}

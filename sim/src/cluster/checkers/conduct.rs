@@ -1,4 +1,4 @@
-//! (Ours) Passes the steps of a node to the checkers that judge a bug at its cause, before a client can notice it.
+//! (Ours) Passes the steps of a node to the checkers that catch a bug at its cause, before a client can notice it.
 
 use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::id::Term;
@@ -23,7 +23,7 @@ impl Checkers {
         self.machines.output(node, output);
         self.compaction.output(node, output);
         if let Output::Reply { id, reply } = output {
-            self.count_all(Rule::Clients, matches!(reply, Reply::Rejected(_)).into());
+            self.count_if(Rule::Clients, matches!(reply, Reply::Rejected(_)));
             let verdict = self.conservation.replies(node, *id);
             // A release without access control also replies to the announcement of a sender.
             if self.features.supports(node, ACCESS_CONTROL) {
@@ -46,7 +46,7 @@ impl Checkers {
             self.note(self.promises.dismisses(node, *removed, removal));
         }
         let Message::Raft(message) = message else { return };
-        self.count_all(Rule::Disruption, matches!(message.body, Body::Vote(_)).into());
+        self.count_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
         let verdict = self.disruption.sends(node, message);
         self.note(verdict);
         let verdict = self.votes.sends(node, message, self.now, self.promise);
@@ -71,7 +71,7 @@ impl Checkers {
         }
         self.is_full.insert(node, machine.accepts_only_deletions());
         let lease = machine.read_lease(local).zip(machine.membership());
-        self.count_all(Rule::ReadLeases, lease.is_some().into());
+        self.count_if(Rule::ReadLeases, lease.is_some());
         let led =
             machine.standing().filter(|standing| standing.role == Role::Leader).zip(machine.membership());
         let is_following = || {

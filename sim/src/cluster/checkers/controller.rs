@@ -36,7 +36,7 @@ pub struct Controller {
     copies: SortedMap<PartitionId, Vec<(Option<NodeId>, NodeId)>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected: BTreeSet<PartitionId>,
-    /// Nodes that were removed, or whose disks were ever short of room. A plan leaves out the copies to them.
+    /// Nodes that were removed, or whose disks were ever short of space. A plan leaves out the copies to them.
     pub(super) unsuitable: BTreeSet<u64>,
     /// Members that are suspended now. The same holds for them.
     pub(super) suspended: BTreeSet<NodeId>,
@@ -64,16 +64,12 @@ impl Controller {
         let before = self.disks.insert(new.node, new.token);
         let is_eligible =
             |id: &PartitionId| metadata.partition(*id).is_some_and(|it| it.eligible.contains(&node));
-        match metadata
-            .partitions_of(node)
-            .find(is_eligible)
-            .filter(|_| before.is_some_and(|disk| disk != new.token))
+        if let Some(id) = metadata.partitions_of(node).find(is_eligible)
+            && before.is_some_and(|disk| disk != new.token)
         {
-            None => Ok(()),
-            Some(id) => {
-                broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"))
-            }
+            return broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"));
         }
+        Ok(())
     }
 
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
@@ -81,11 +77,12 @@ impl Controller {
     fn judge_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         let known = match (&ordered.command, &ordered.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
-            (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => self
-                .epochs
-                .insert(*node, *epoch)
-                .filter(|before| before != epoch)
-                .map(|before| (*node, before)),
+            (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
+                match self.epochs.insert(*node, *epoch) {
+                    Some(before) if before != *epoch => Some((*node, before)),
+                    Some(_) | None => None,
+                }
+            }
             (_, _) => None,
         };
         let Some((node, epoch)) = known else { return Ok(()) };
@@ -120,8 +117,11 @@ impl Controller {
     fn judge_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
         let is_own = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
+        if !is_own {
+            return Ok(());
+        }
         let mut later = self.appended.range((at.term, at.index)..);
-        let Some((_, applied)) = later.next().filter(|((term, _), _)| is_own && *term == at.term) else {
+        let Some((_, applied)) = later.next().filter(|((term, _), _)| *term == at.term) else {
             return Ok(());
         };
         self.recent.push_back((*at, command.clone()));
@@ -152,7 +152,8 @@ impl Controller {
                 self.untouched.remove(id);
             }
         }
-        match (&ordered.command, ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same)) {
+        let has_changed = ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
+        match (&ordered.command, has_changed) {
             (Command::StartReassignment { partition, .. }, false) => _ = self.rejected.insert(*partition),
             (Command::SubmitPlan { changes, .. }, true) => {
                 self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
@@ -193,8 +194,10 @@ impl Controller {
 
 /// Checks that the feature level is not raised while a listed node has yet to say which one it supports.
 fn judge_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
-    let mut listed = state.directory().iter().filter(|_| ordered.deltas.contains(&Delta::FeatureLevel));
-    match listed.find(|(node, _)| state.metadata().node(*node).is_none()) {
+    if !ordered.deltas.contains(&Delta::FeatureLevel) {
+        return Ok(());
+    }
+    match state.directory().iter().find(|(node, _)| state.metadata().node(*node).is_none()) {
         None => Ok(()),
         Some((node, _)) => {
             broken(Rule::Features, format!("the level is raised before node {node} has registered"))
@@ -213,11 +216,9 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
     };
     metadata.partition(change.partition).is_some_and(|record| {
         let is_whole = record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
-        is_whole
-            && record.replicas == change.from
-            && change.from != change.to
-            && change.to.iter().all(is_available)
-            && (is_crowded(metadata, &change.from) || !is_crowded(metadata, &change.to))
+        let is_pending = record.replicas == change.from && change.from != change.to;
+        let keeps_rack_spread = || is_crowded(metadata, &change.from) || !is_crowded(metadata, &change.to);
+        is_whole && is_pending && change.to.iter().all(is_available) && keeps_rack_spread()
     })
 }
 

@@ -17,11 +17,11 @@ impl Checkers {
     /// Describes a record that the consumer group has yet to process. `others` are the nodes that are not lost.
     pub fn backlog(&self, others: &BTreeSet<u64>) -> Option<String> {
         let is_judged = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
-        self.groups.backlog(
-            newest_metadata(&self.copies, &self.metadata).filter(|_| is_judged)?,
-            others,
-            &self.records,
-        )
+        if !is_judged {
+            return None;
+        }
+        let metadata = newest_metadata(&self.copies, &self.metadata)?;
+        self.groups.backlog(metadata, others, &self.records)
     }
 
     /// Returns whether the running nodes that an operator wants to remove have all complete copies of a partition.
@@ -62,7 +62,9 @@ impl Checkers {
             return Err("a change of the members is half done".to_owned());
         }
         let pending = self.to_remove.iter().find(|node| members.contains(**node));
-        if let Some(node) = pending.filter(|_| !self.would_removal_lose_records(others)) {
+        if let Some(node) = pending
+            && !self.would_removal_lose_records(others)
+        {
             return Err(format!("node {node} is still a member, which an operator wants to remove"));
         }
         if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {
@@ -79,11 +81,10 @@ impl Checkers {
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));
         }
-        match self.gossip.blind(others) {
-            Some((by, of)) if shape.gossip_period > 0 => {
-                return Err(format!("node {by} does not hold node {of} live"));
-            }
-            Some(_) | None => {}
+        if shape.gossip_period > 0
+            && let Some((by, of)) = self.gossip.blind(others)
+        {
+            return Err(format!("node {by} does not hold node {of} live"));
         }
         if shape.beat_interval == 0 {
             return Ok(());
@@ -91,16 +92,24 @@ impl Checkers {
         if let Some(id) = self.survivor.unled() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        let repaired = if shape.relieve_after > 0 { self.metadata.newest() } else { None };
-        let misplaced = || super::placement::misplacement(repaired?, &|_, _| true);
-        let is_missing = self.metadata.unsettled(others, self.removed()).or_else(misplaced);
-        let records = &mut self.records;
-        let are_judged = !self.ignored.contains(&Rule::Records);
-        let unsettled = || {
-            records.unsettled(newest_metadata(&self.copies, &self.metadata).filter(|_| are_judged)?, others)
-        };
-        let is_missing = is_missing.or_else(unsettled);
-        is_missing.map_or(Ok(()), Err)
+        self.unsettled_partitions(shape, others).map_or(Ok(()), Err)
+    }
+
+    /// Describes metadata, a placement or records that have not settled yet.
+    fn unsettled_partitions(&mut self, shape: &Shape, others: &BTreeSet<u64>) -> Option<String> {
+        if let Some(problem) = self.metadata.unsettled(others, self.removed()) {
+            return Some(problem);
+        }
+        if shape.relieve_after > 0
+            && let Some(metadata) = self.metadata.newest()
+            && let Some(problem) = super::placement::misplacement(metadata, &|_, _| true)
+        {
+            return Some(problem);
+        }
+        if self.ignored.contains(&Rule::Records) {
+            return None;
+        }
+        self.records.unsettled(newest_metadata(&self.copies, &self.metadata)?, others)
     }
 
     /// Returns a number that changes while a reassignment copies records.
@@ -124,7 +133,7 @@ impl Checkers {
             return None;
         }
         self.count(Rule::Leadership);
-        let leader = self.latest_leader.1;
+        let leader = self.latest_leader.node;
         let mut voters = self.committed.members().voters().iter();
         let voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
         Some(format!("node {leader} leads, although node {voter} has a higher priority"))
@@ -161,7 +170,7 @@ impl Checkers {
         }
     }
 
-    /// Adds the newcomers that cannot join the cluster: they are not members, or have lost their state, and all
+    /// Adds the joining nodes that cannot reach the cluster: they are not members, or have lost their state, and all
     /// addresses that they know belong to lost nodes.
     pub fn with_stranded(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();

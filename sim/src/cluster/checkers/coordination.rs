@@ -80,7 +80,7 @@ pub struct Coordination {
     level: u16,
     /// Highest index that some state machine has applied.
     applied: LogIndex,
-    /// Whether an entry is missing, so that nothing can be judged. That happens if a newcomer gets a snapshot of
+    /// Whether an entry is missing, so that nothing can be judged. That happens if a joining node gets a snapshot of
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
     /// Number of observations for each rule.
@@ -140,7 +140,9 @@ impl Coordination {
             self.transactions.session_ended(base, session);
         }
         self.transactions.forget_answers();
-        (self.read, self.base, self.now) = (base, base, lost.now);
+        self.read = base;
+        self.base = base;
+        self.now = lost.now;
         self.lost = Some((Box::new(lost), last));
     }
 
@@ -158,7 +160,8 @@ impl Coordination {
         self.read = index;
         self.level = level;
         // A new leader begins its term with an empty entry.
-        if let Some(Content::Command(entry)) = content.filter(|_| !self.is_incomplete)
+        if !self.is_incomplete
+            && let Some(Content::Command(entry)) = content
             && !entry.is_empty()
         {
             self.read_entry(index, entry);
@@ -174,19 +177,24 @@ impl Coordination {
         let Some((ticket, command)) = command_in(entry) else {
             return self.leases.open(index, entry, self.level);
         };
-        if ticket.is_some_and(|ticket| !self.leases.admits(entry, &ticket, command, self.level)) {
-            return;
+        if let Some(ticket) = ticket {
+            if !self.leases.admits(entry, &ticket, command, self.level) {
+                return;
+            }
+            match self.leases.renew(index, &ticket, command, self.level) {
+                Renewed::Executes => {}
+                Renewed::Ends => return self.transactions.session_ended(index, ticket.session),
+                Renewed::Nothing => return,
+            }
         }
-        let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));
-        if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {
-            self.transactions.session_ended(index, ticket.session);
-        }
-        if renewed.is_some_and(|renewed| renewed != Renewed::Executes) || Ticket::unwrap(command).is_some() {
+        if Ticket::unwrap(command).is_some() {
             return;
         }
         let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
         if let Some(transaction) = transaction_in(command) {
-            self.sessions.extend(applied.session.map(|session| (index, session)));
+            if let Some(session) = applied.session {
+                self.sessions.insert(index, session);
+            }
             self.locks.executed(index, &transaction);
             self.transactions.execute(applied, transaction);
         } else if let Ok(command) = codec::decode(command) {
@@ -235,8 +243,10 @@ impl Coordination {
     /// Returns a session that still has to end, although no client uses it any more. The leader ends it without being
     /// asked. The sessions of other clients may last for hours.
     pub fn lasting_session(&self) -> Option<LogIndex> {
-        let is_known = !self.is_incomplete && self.level >= LEASES;
-        self.leases.short_one(Duration::from_secs(LIFETIME_MAX)).filter(|_| is_known)
+        if self.is_incomplete || self.level < LEASES {
+            return None;
+        }
+        self.leases.short_one(Duration::from_secs(LIFETIME_MAX))
     }
 
     /// Checks that no entry is missing.
@@ -306,13 +316,12 @@ impl Coordination {
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let ends: BTreeSet<LogIndex> = self.leases.ends();
         let passed_on = self.locks.passed_on(self.transactions.changes(), &ends);
-        let count = |count: usize| to_u64(count);
         [
             (Mark::LeaseRenewed, self.leases.renewals()),
-            (Mark::LeaseEnded, count(ends.len())),
-            (Mark::LockPassedOn, count(passed_on)),
-            (Mark::ConditionUnmet, count(self.transactions.unmet())),
-            (Mark::ChangeWatched, count(self.watches.changes())),
+            (Mark::LeaseEnded, to_u64(ends.len())),
+            (Mark::LockPassedOn, to_u64(passed_on)),
+            (Mark::ConditionUnmet, to_u64(self.transactions.unmet())),
+            (Mark::ChangeWatched, to_u64(self.watches.changes())),
         ]
     }
 }

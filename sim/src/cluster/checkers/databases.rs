@@ -1,6 +1,7 @@
 //! (Ours, after etcd's data inconsistency in 3.5) After a crash, a database has exactly the rows that its journal claims.
 //!
-//! It also still has the state that the log continues from, so that the node need not fetch it. The checker applies the same calls to a new database on a disk without faults, and compares the rows.
+//! It also still has the state that the log continues from, so that the node need not fetch it. The checker applies the
+//! same calls to a new database on a disk without faults, and compares the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,12 +45,15 @@ pub struct Databases {
 impl Databases {
     /// Records calls that a node has made.
     pub(crate) fn changed(&mut self, node: u64, changes: &[(Context, Change)]) {
-        self.with_state.extend(changes.first().map(|_| node));
+        if !changes.is_empty() {
+            self.with_state.insert(node);
+        }
         for of_entry in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
-            if of_entry[0].0.index < self.adopted_until {
+            let (context, _) = &of_entry[0];
+            if context.index < self.adopted_until {
                 continue;
             }
-            let known = self.calls.entry(of_entry[0].0.index).or_default();
+            let known = self.calls.entry(context.index).or_default();
             if known.len() < of_entry.len() {
                 *known = of_entry.to_vec();
             }
@@ -92,12 +96,15 @@ impl Databases {
         let mut made = 0;
         for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
-            let is_raised = core::mem::replace(&mut version, context.version) < context.version;
+            let is_raised = version < context.version;
+            version = context.version;
             let raise = (is_raised && context.index == self.adopted_until).then_some(&Change::Raise);
             for change in raise.into_iter().chain([change]) {
                 if context.index < found.index || Contents::of(&oracle)?.calls < found.calls {
                     change.make(context, &mut oracle);
-                    made += usize::from(context.index == found.index);
+                    if context.index == found.index {
+                        made += 1;
+                    }
                 }
             }
         }

@@ -20,14 +20,34 @@ pub struct Disruption {
     heartbeats_max: Option<u64>,
     /// Terms for which each node was granted a pre-vote.
     encouraged: BTreeSet<(u64, Term)>,
-    /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
-    unanswered: SortedMap<(u64, u64), (Term, u64)>,
-    /// For each leader and follower: the term, an index that the follower has yet to reach, and the heartbeats since then.
-    rounds: SortedMap<(u64, u64), (Term, LogIndex, u64)>,
+    /// By leader and follower.
+    unanswered: SortedMap<(u64, u64), Unanswered>,
+    rounds: SortedMap<(u64, u64), CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
     last_change: Option<Position>,
-    /// That change with its leader and term, until it is checked.
-    proposed: Option<((u64, Term), Change)>,
+    /// That change, until it is checked.
+    proposed: Option<ProposedChange>,
+}
+
+/// The periodic heartbeats that a leader has sent to a follower in a term since it last heard from it.
+#[derive(Default)]
+struct Unanswered {
+    term: Term,
+    heartbeats: u64,
+}
+
+/// An index that a follower has yet to reach, and the heartbeats since its leader sent that entry.
+#[derive(Default)]
+struct CatchUpRound {
+    term: Term,
+    target: LogIndex,
+    heartbeats: u64,
+}
+
+struct ProposedChange {
+    leader: u64,
+    term: Term,
+    change: Change,
 }
 
 impl Disruption {
@@ -43,7 +63,7 @@ impl Disruption {
     pub fn hears(&mut self, node: u64, from: u64, message: &Message) {
         self.unanswered.remove(&(node, from));
         if let Body::AppendAccepted { index, .. } = message.body
-            && self.rounds.get(&(node, from)).is_some_and(|(_, due, _)| index >= *due)
+            && self.rounds.get(&(node, from)).is_some_and(|round| index >= round.target)
         {
             self.rounds.remove(&(node, from));
         }
@@ -61,7 +81,7 @@ impl Disruption {
                 && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
             {
                 self.last_change = Some(*at);
-                self.proposed = Some(((node, at.term), change.clone()));
+                self.proposed = Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
             }
         }
     }
@@ -70,14 +90,19 @@ impl Disruption {
     pub fn sends(&mut self, node: u64, message: &Message) -> Verdict {
         let term = message.term;
         if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
-            let count = self.unanswered.entry((node, message.to.value())).or_default();
-            *count = (term, if count.0 == term { count.1 + 1 } else { 1 });
-            self.rounds.entry((node, message.to.value())).and_modify(|(_, _, heartbeats)| *heartbeats += 1);
+            let unanswered = self.unanswered.entry((node, message.to.value())).or_default();
+            if unanswered.term != term {
+                *unanswered = Unanswered { term, heartbeats: 0 };
+            }
+            unanswered.heartbeats += 1;
+            self.rounds.entry((node, message.to.value())).and_modify(|round| round.heartbeats += 1);
         }
         if let Body::Append { entries, .. } = &message.body {
             if let Some(last) = entries.last() {
                 let round = self.rounds.entry((node, message.to.value())).or_default();
-                *round = if round.0 == term { *round } else { (term, last.at.index, 0) };
+                if round.term != term {
+                    *round = CatchUpRound { term, target: last.at.index, heartbeats: 0 };
+                }
             }
             self.note_entries(node, entries);
         }
@@ -94,26 +119,29 @@ impl Disruption {
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
     pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
-        let proposed =
-            self.proposed.take_if(|(leader, change)| *leader == (node, term) && *change != Change::Leave);
+        let proposed = self.proposed.take_if(|proposed| {
+            proposed.leader == node && proposed.term == term && proposed.change != Change::Leave
+        });
         let Some(most) = self.heartbeats_max else { return Ok(()) };
         let lags = |learner: &NodeId| {
-            self.rounds.get(&(node, learner.value())).is_some_and(|round| round.0 == term && round.2 > most)
+            self.rounds
+                .get(&(node, learner.value()))
+                .is_some_and(|round| round.term == term && round.heartbeats > most)
         };
-        if let Some(learner) = proposed.iter().flat_map(|(_, change)| change.promoted()).find(lags) {
+        if let Some(learner) = proposed.iter().flat_map(|proposed| proposed.change.promoted()).find(lags) {
             return broken(
                 Rule::Disruption,
                 format!("node {node} promotes node {learner}, which has lagged for {most} heartbeats"),
             );
         }
-        let is_silent = |(of, count): &(Term, u64)| *of == term && *count > most;
-        if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, count)| is_silent(count)) {
+        let is_silent = |unanswered: &Unanswered| unanswered.term == term && unanswered.heartbeats > most;
+        if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, unanswered)| is_silent(unanswered)) {
             return Ok(());
         }
         let answers = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
         let active = members.members().filter(answers).collect();
         if members.is_quorum(&active) {
-            return match proposed.and_then(|(_, change)| members.after(&change, term).ok()) {
+            return match proposed.and_then(|proposed| members.after(&proposed.change, term).ok()) {
                 Some(next) if !next.is_quorum(&active) => broken(
                     Rule::Disruption,
                     format!("node {node} proposes {next:?}, although only {active:?} answer"),

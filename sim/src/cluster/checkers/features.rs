@@ -17,20 +17,31 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 
-/// Time in which no founder restarts. One that has does not know that its cluster is new.
+/// Time in which no initial member restarts. One that has does not know that its cluster is new.
 const UNDISTURBED: Duration = Duration::from_millis(1500);
 
 /// Remembers the feature levels of the nodes.
 #[derive(Default)]
 pub struct Features {
-    /// Feature level that each node supports, and the highest that it ever supported.
-    nodes: SortedMap<u64, (u16, u16)>,
+    nodes: SortedMap<u64, SupportedLevels>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
     /// Cluster time before which no command may run at a lower level than all founders support.
     holds_until: Duration,
     /// Latest version of the state machine that all founders support.
     version: u16,
+}
+
+/// The feature level that the process of a node supports, and the highest that the node ever supported.
+struct SupportedLevels {
+    current: u16,
+    highest: u16,
+}
+
+impl SupportedLevels {
+    fn is_rolled_back(&self) -> bool {
+        self.highest > self.current
+    }
 }
 
 /// Returns the lowest feature level at which a message may be sent.
@@ -73,16 +84,12 @@ impl Features {
     }
 
     /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.
-    pub fn committed(
-        &self,
-        content: Option<&Content>,
-        (level, version): (u16, u16),
-        now: Duration,
-    ) -> Verdict {
+    pub fn committed(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
         let is_low = level < FEATURE_LEVEL || version < self.version;
-        let Some(Content::Command(entry)) = content.filter(|_| is_low && now < UNDISTURBED) else {
+        if !is_low || now >= UNDISTURBED {
             return Ok(());
-        };
+        }
+        let Some(Content::Command(entry)) = content else { return Ok(()) };
         if command_in(entry).is_some() && time_in(entry).is_some_and(|time| time.elapsed() < self.holds_until)
         {
             return broken(
@@ -95,25 +102,25 @@ impl Features {
 
     /// Records the feature level that a new process of `node` supports.
     pub fn started(&mut self, node: u64, understood: u16) {
-        let most = self.nodes.get(&node).map_or(0, |(_, most)| *most);
-        self.nodes.insert(node, (understood, most.max(understood)));
+        let highest = self.nodes.get(&node).map_or(0, |levels| levels.highest);
+        self.nodes.insert(node, SupportedLevels { current: understood, highest: highest.max(understood) });
     }
 
     /// Checks whether the process of `node` supports the latest feature level.
     pub fn is_current(&self, node: u64) -> bool {
-        self.nodes.get(&node).is_some_and(|(understood, _)| *understood == FEATURE_LEVEL)
+        self.nodes.get(&node).is_some_and(|levels| levels.current == FEATURE_LEVEL)
     }
 
     /// Checks whether the process of `node` supports this feature level.
     pub fn supports(&self, node: u64, level: u16) -> bool {
-        self.nodes.get(&node).is_some_and(|(understood, _)| *understood >= level)
+        self.nodes.get(&node).is_some_and(|levels| levels.current >= level)
     }
 
     /// Checks that `node`, which has not halted, supports the feature level of its state.
     pub fn runs_at(&self, node: u64, level: u16) -> Verdict {
-        match self.nodes.get(&node).filter(|(understood, _)| *understood < level) {
+        match self.nodes.get(&node).filter(|levels| levels.current < level) {
             None => Ok(()),
-            Some((understood, _)) => broken(
+            Some(SupportedLevels { current: understood, .. }) => broken(
                 Rule::Features,
                 format!("node {node} supports level {understood}, and runs at level {level}"),
             ),
@@ -127,10 +134,10 @@ impl Features {
 
     /// Checks that `node` supports a message that it receives.
     pub fn hears(&self, node: u64, message: &Message) -> Verdict {
-        let (Some((understood, most)), needed) = (self.nodes.get(&node), level_of(message)) else {
-            return Ok(());
-        };
-        if needed <= *understood || most > understood {
+        let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
+        let understood = levels.current;
+        let needed = level_of(message);
+        if needed <= understood || levels.is_rolled_back() {
             return Ok(());
         }
         let what =
@@ -141,7 +148,7 @@ impl Features {
     /// Checks a report of `node` that the cluster uses a feature level that it does not support.
     pub fn outdated(&self, node: u64) -> Verdict {
         match self.nodes.get(&node) {
-            Some((understood, most)) if most > understood => Ok(()),
+            Some(levels) if levels.is_rolled_back() => Ok(()),
             _ if !self.members.contains(&node) => Ok(()),
             _ => broken(Rule::Features, format!("the level was raised over the head of node {node}")),
         }

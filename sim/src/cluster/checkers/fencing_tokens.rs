@@ -32,9 +32,9 @@ impl FencingTokens {
             return Ok(());
         }
         let former = self.former;
+        let (first_node, _) = first;
         let what = format!(
-            "node {node} shows the token {token}, which node {} has shown, or which is not above {former}",
-            first.0
+            "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {former}"
         );
         broken(Rule::FencingTokens, what)
     }

@@ -13,6 +13,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers the view that each node has of each member.
 #[derive(Default)]
 pub struct Gossip {
+    /// Epoch and state, by observer and member.
     held: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.
     booted: BTreeSet<u64>,
@@ -61,13 +62,15 @@ impl Gossip {
         }
         for member in swim.members() {
             let id = member.record.id;
-            let now = (member.record.epoch.value(), member.state);
+            let epoch = member.record.epoch.value();
+            let now = (epoch, member.state);
             let Some(before) = self.held.insert((node, id), now) else { continue };
-            let returns = !before.1.is_live() && now.1.is_live();
+            let (previous_epoch, previous_state) = before;
+            let returns = !previous_state.is_live() && member.state.is_live();
             if id.value() == node && self.misled.contains(&node) {
                 continue;
             }
-            if now < before || (returns && now.0 == before.0) {
+            if now < before || (returns && epoch == previous_epoch) {
                 let what = format!("node {node} held node {id} as {before:?}, then as {now:?}");
                 return broken(Rule::Gossip, what);
             }

@@ -103,7 +103,11 @@ impl Groups {
         let may_repeat = self.has_lost || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
-            if how == Processed::Once && core::mem::replace(is_committed, true) && !may_repeat {
+            if how != Processed::Once {
+                continue;
+            }
+            let was_committed = core::mem::replace(is_committed, true);
+            if was_committed && !may_repeat {
                 return broken(
                     Rule::Groups,
                     format!("the group has committed the record at {offset} of {partition} twice"),
@@ -113,7 +117,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks that a member that gives up a partition commits what it has finished since it got that partition.
+    /// Checks that a member commits what it has finished in a partition before that partition is revoked.
     pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
         let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
         let members = keys.members();
@@ -125,15 +129,18 @@ impl Groups {
             if positions.contains(key) {
                 stored.insert(key, after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok()?));
             }
-            let Some(now) = members.contains(key).then(|| member(after)).flatten() else { continue };
+            if !members.contains(key) {
+                continue;
+            }
+            let Some(now) = member(after) else { continue };
             let earlier = member(before).unwrap_or_default().partitions;
             since.extend(now.partitions.difference(&earlier).map(|number| (*number, *at)));
             for number in earlier.difference(&now.partitions) {
-                let finished = self.finished.get(&(now.name.clone(), *number)).zip(since.get(number));
-                let due = finished.and_then(|(finished, since)| finished.range(since..at).next_back());
-                let found = stored.get(&keys.position(*number)).and_then(Option::as_ref);
-                if let Some(((_, due), found)) = due.zip(found)
-                    && found.partition() == due.partition()
+                let Some(finished) = self.finished.get(&(now.name.clone(), *number)) else { continue };
+                let Some(assigned_at) = since.get(number) else { continue };
+                let Some((_, due)) = finished.range(assigned_at..at).next_back() else { continue };
+                let Some(Some(found)) = stored.get(&keys.position(*number)) else { continue };
+                if found.partition() == due.partition()
                     && found.offset() < due.offset()
                     && !records.may_have_lost(due.partition())
                 {
@@ -153,7 +160,9 @@ impl Groups {
         let none = SortedMap::new();
         (0..).take(record.partitions.len()).find_map(|number| {
             let id = PartitionId { topic, number };
-            if let Some(left) = records.left_after_loss(metadata, members, id).filter(|_| !begins_at_end) {
+            if let Some(left) = records.left_after_loss(metadata, members, id)
+                && !begins_at_end
+            {
                 let (missing, _) = left.into_iter().find(|(_, value)| !self.values.contains(value))?;
                 return Some(format!(
                     "the group has not processed the record at {missing} of {id}, which has lost others"
@@ -164,7 +173,10 @@ impl Groups {
             let is_newer =
                 self.begun.get(&topic).is_some_and(|begun| !begun.contains(&number) && !self.has_lost);
             let start = if begins_at_end && !is_newer {
-                due.start.max(*processed.keys().next().filter(|_| !self.has_lost)?)
+                if self.has_lost {
+                    return None;
+                }
+                due.start.max(*processed.keys().next()?)
             } else {
                 due.start
             };
@@ -205,7 +217,8 @@ pub fn judge_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, L
     for Change { at, key, after, .. } in changes {
         if members.contains(key) {
             joined.insert(key, after.as_ref().and_then(|entry| entry.session));
-        } else if let Some(session) = sessions.get(at).filter(|_| positions.contains(key))
+        } else if let Some(session) = sessions.get(at)
+            && positions.contains(key)
             && !joined.values().any(|member| *member == Some(*session))
         {
             return broken(

@@ -69,7 +69,9 @@ pub(super) fn judge(
 ) -> Verdict {
     let missing =
         members.members().find(|node| !working.contains(node)).map(|node| format!("node {node} is out"));
-    if let Some(why) = missing.or_else(|| lacking(metadata?)).filter(|_| health.is_healthy()) {
+    if let Some(why) = missing.or_else(|| lacking(metadata?))
+        && health.is_healthy()
+    {
         return broken(Rule::Health, format!("the cluster is healthy, although {why}"));
     }
     for MemberHealth { node, .. } in health.members.iter().filter(|member| member.stop_obstacle.is_none()) {

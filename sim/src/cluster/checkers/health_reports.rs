@@ -20,7 +20,7 @@ impl Checkers {
         // A node learns of a change as late as it can stay ready without a leader.
         let is_known = self.health.members_changed + VALID < began;
         if is_known || (has_members && self.health.members_changed < began) {
-            let metadata = self.copies.metadata().filter(|_| self.health.placed < began);
+            let metadata = if self.health.placed < began { self.copies.metadata() } else { None };
             let verdict = judge(&health, &self.health.working(members, began), members, metadata);
             self.judge(Rule::Health, verdict);
         }
@@ -51,22 +51,20 @@ impl Checkers {
                 if !is_present(*node) && self.committed.members().suspended().contains_key(node))
         };
         let complains = |member: &MemberHealth| {
-            let problem = member
-                .problems
-                .iter()
-                .find(|it| !is_true(it))
-                .filter(|_| is_complete)
-                .map(ToString::to_string);
-            let what = member
-                .not_ready
-                .clone()
-                .filter(|why| !true_reasons.contains(why))
-                .or(problem)
-                .filter(|_| is_present(member.node))?;
+            if !is_present(member.node) {
+                return None;
+            }
+            let what = match &member.not_ready {
+                Some(why) if !true_reasons.contains(why) => why.clone(),
+                _ if is_complete => member.problems.iter().find(|problem| !is_true(problem))?.to_string(),
+                _ => return None,
+            };
             Some(format!("`health` says of node {}: {what}", member.node))
         };
+        if let Some(complaint) = health.members.iter().find_map(complains) {
+            return Some(complaint);
+        }
         let is_lacking = is_complete && health.leaderless + health.under_replicated > 0;
-        let replicas = is_lacking.then(|| "`health` misses replicas".to_owned());
-        health.members.iter().find_map(complains).or(replicas)
+        is_lacking.then(|| "`health` misses replicas".to_owned())
     }
 }

@@ -29,7 +29,8 @@ impl LeaderAppendOnly {
 
     /// Checks the entries that `node` writes against its log in `logs`.
     pub fn write(&self, node: u64, batch: &WriteBatch, logs: &LogMatching) -> Verdict {
-        let (Some(term), Some(first)) = (self.led_by(node), batch.entries.first()) else { return Ok(()) };
+        let Some(term) = self.led_by(node) else { return Ok(()) };
+        let Some(first) = batch.entries.first() else { return Ok(()) };
         let replaced = logs.prefix(node, first.at.index);
         let is_own = replaced.is_some_and(|prefix| prefix.term == term) && first.at.term == term;
         if !is_own {

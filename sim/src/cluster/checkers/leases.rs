@@ -70,7 +70,7 @@ struct Ended {
     lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
-    /// Simulated time when the entry was committed, in nanoseconds; 0 if the client has ended the session.
+    /// Simulated time when the entry was committed, in nanoseconds, or 0 if the client has ended the session.
     committed: u64,
 }
 
@@ -108,7 +108,7 @@ impl Leases {
             && lifetime_in(entry).is_some()
     }
 
-    /// Opens a session if the entry at `index` does so, and the session table has room. Or ends those that it names.
+    /// Opens a session if the entry at `index` does so, and the session table is not full. Or ends those that it names.
     pub fn open(&mut self, index: LogIndex, entry: &[u8], level: u16) {
         if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
             for (_, open) in self.open.iter_mut().filter(|(id, _)| sessions.contains(id)) {
@@ -119,11 +119,13 @@ impl Leases {
             }
         }
         let Some(lifetime) = lifetime_in(entry) else { return };
-        let (owner, is_restricted) = split(entry).0.unzip();
+        let (caller, _) = split(entry);
+        let (owner, is_restricted) = caller.unzip();
         let capacity = Knob::Sessions.or(LEASES_MAX);
         let counted = self.open.values().filter(|open| !open.is_ended);
         let mut taken = counted.clone().count();
         if is_restricted == Some(true) && level >= ACCESS_CHANGES {
+            // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
             taken += counted.filter(|open| open.owner == owner).count() + capacity / 16;
         }
         if taken < capacity {
@@ -143,7 +145,8 @@ impl Leases {
         else {
             return false;
         };
-        let Some((caller, is_restricted)) = split(entry).0 else { return true };
+        let (caller, _) = split(entry);
+        let Some((caller, is_restricted)) = caller else { return true };
         match open.owner {
             Some(owner) => {
                 return owner == caller
@@ -294,7 +297,8 @@ fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
 
 /// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
-    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(split(entry).1).ok()?;
+    let (_, body) = split(entry);
+    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(body).ok()?;
     (kind == OPENS).then_some(Duration::from_millis(lifetime))
 }
 

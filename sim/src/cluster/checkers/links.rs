@@ -1,7 +1,7 @@
 //! (Ours, links) A node acts on what it knows of its connections.
 //!
-//! It greets each peer that it reaches, which may have lost its disk and be about to bootstrap. It redirects no client to a
-//! leader that it has lost. Without a leader, it does not tell a client that the metadata is unchanged.
+//! It sends a hello to each peer that it reaches, which may have lost its disk and be about to bootstrap. It redirects no
+//! client to a leader that it has lost. Without a leader, it does not tell a client that the metadata is unchanged.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Number of writes that a greeting may wait for.
+/// Number of writes that a hello may wait for.
 const WRITES_MAX: u64 = 2;
 /// Number of heartbeats to the controller, about 100 ms apart or more, within which a follower fetches.
 const BEATS_MAX: u64 = 25;
@@ -29,7 +29,7 @@ pub struct Links {
 struct NodeLinks {
     /// The node that last answered at each address, and whether the link is up.
     links: SortedMap<PeerName, (NodeId, bool)>,
-    /// Addresses that were not greeted yet, with the number of writes since their links came up.
+    /// Addresses that were sent no hello yet, with the number of writes since their links came up.
     ungreeted: SortedMap<PeerName, u64>,
     /// Requests of this step that no change of a link has followed.
     requests: BTreeSet<RequestId>,
@@ -44,9 +44,14 @@ struct NodeLinks {
 }
 
 impl NodeLinks {
+    /// Returns whether a request for changes has waited since an earlier step, and nothing was applied meanwhile.
+    fn is_idle_poll(&self, id: RequestId, applied: LogIndex) -> bool {
+        applied == self.applied && !self.has_news && !self.arrived.contains(&id)
+    }
+
     fn has_lost(&self, node: NodeId) -> bool {
-        let states = self.links.values().filter(|(other, _)| *other == node).map(|(_, is_up)| *is_up);
-        states.max() == Some(false)
+        let links = || self.links.values().filter(|(other, _)| *other == node);
+        links().next().is_some() && links().all(|(_, is_up)| !is_up)
     }
 }
 
@@ -63,7 +68,8 @@ impl Links {
         match input {
             Input::Link { name, state: LinkState::Up { node: peer } } => {
                 known.requests.clear();
-                let is_new = known.links.insert(name.clone(), (*peer, true)) != Some((*peer, true));
+                let previous = known.links.insert(name.clone(), (*peer, true));
+                let is_new = previous != Some((*peer, true));
                 if is_new && peer.value() != node && is_member() {
                     known.ungreeted.insert(name.clone(), 0);
                 }
@@ -115,10 +121,7 @@ impl Links {
                 return broken(Rule::Clients, what);
             }
             Output::Reply { id, reply: Reply::Followed { commands, applied } }
-                if commands.is_empty()
-                    && known.is_leaderless
-                    && (*applied, known.has_news) == (known.applied, false)
-                    && !known.arrived.contains(id) =>
+                if commands.is_empty() && known.is_leaderless && known.is_idle_poll(*id, *applied) =>
             {
                 let what = format!("node {node} has no leader, and reports that the metadata is unchanged");
                 return broken(Rule::Clients, what);
@@ -128,7 +131,7 @@ impl Links {
         Ok(())
     }
 
-    /// Checks that a follower keeps fetching, even without room for records: it must learn what retention has deleted.
+    /// Checks that a follower keeps fetching, even without space for records: it must learn what retention has deleted.
     pub fn follows(&mut self, node: u64, is_following: impl FnOnce() -> bool) -> Verdict {
         let known = self.nodes.entry(node).or_default();
         if known.beats > 0 && !is_following() {
@@ -146,9 +149,12 @@ impl Links {
     /// Records that a step of `node` has ended, with this applied index. If it `has_more`, answers may still be queued.
     pub fn ended(&mut self, node: u64, applied: LogIndex, has_more: bool) {
         let known = self.nodes.entry(node).or_default();
-        let has_applied = core::mem::replace(&mut known.applied, applied) != applied;
+        let has_applied = known.applied != applied;
+        known.applied = applied;
         known.has_news = has_applied || (has_more && known.has_news);
         known.requests.clear();
-        known.arrived.retain(|_| has_more);
+        if !has_more {
+            known.arrived.clear();
+        }
     }
 }

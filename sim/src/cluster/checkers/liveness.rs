@@ -49,7 +49,7 @@ impl Liveness {
 pub(super) fn judged<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
     let recovered = |healed: u64| (healed + shape.service_bound()) * MILLISECOND;
     let quorum = recovered(shape.faults_until)..shape.quorum_until * MILLISECOND;
-    // On trial, `availability` judges the calls of that phase.
+    // In liveness mode, `availability` judges the calls of that phase.
     let quorum = if shape.trial == Some(Trial::Lasting) { 0..0 } else { quorum };
     let all = recovered(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {

@@ -17,9 +17,16 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct LogMatching {
     logs: SortedMap<u64, HashedLog>,
-    prefixes: SortedMap<Position, (u64, u64)>,
+    prefixes: SortedMap<Position, FirstWrite>,
     /// Membership changes that any node has written.
     changes: SortedMap<Position, Change>,
+}
+
+/// The hash of a log prefix, and the first node that has written it.
+#[derive(Clone, Copy)]
+struct FirstWrite {
+    node: u64,
+    hash: u64,
 }
 
 /// A log as its terms and prefix hashes, from its snapshot on.
@@ -56,7 +63,7 @@ impl LogMatching {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
             // A snapshot gets the hash of the log prefix that it replaces, if any node has written that prefix.
-            let known = self.prefixes.get(&snapshot.at).map(|(_, hash)| *hash);
+            let known = self.prefixes.get(&snapshot.at).map(|first| first.hash);
             log.begin(snapshot, known);
         }
         for entry in entries {
@@ -66,7 +73,8 @@ impl LogMatching {
             let Some(hash) = log.put(entry) else {
                 return broken(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
             };
-            let (first, expected) = *self.prefixes.entry(entry.at).or_insert((node, hash));
+            let FirstWrite { node: first, hash: expected } =
+                *self.prefixes.entry(entry.at).or_insert(FirstWrite { node, hash });
             if hash != expected {
                 let what = format!("the logs of nodes {first} and {node} differ up to {:?}", entry.at);
                 return broken(Rule::LogMatching, what);
@@ -79,7 +87,7 @@ impl LogMatching {
     pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
-        log.begin(snapshot, self.prefixes.get(&snapshot.at).map(|(_, hash)| *hash));
+        log.begin(snapshot, self.prefixes.get(&snapshot.at).map(|first| first.hash));
         for entry in durable.entries.iter() {
             log.put(entry);
         }

@@ -45,7 +45,7 @@ struct Process {
     /// The burst before them, if they were written in this step.
     previous_burst: Option<Burst>,
     /// The last command that the node has written in this step, with its cluster time.
-    written: Option<(LogIndex, Duration)>,
+    written: Option<WrittenCommand>,
     overdue: Option<Overdue>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
@@ -65,7 +65,13 @@ struct Burst {
 struct Overdue {
     deadline: Duration,
     commands: u64,
-    last: (LogIndex, Duration),
+    last: WrittenCommand,
+}
+
+#[derive(Clone, Copy)]
+struct WrittenCommand {
+    index: LogIndex,
+    time: Duration,
 }
 
 impl Machines {
@@ -107,21 +113,26 @@ impl Machines {
         local: Instant,
     ) -> Verdict {
         let process = self.nodes.entry(node).or_default();
-        process.last =
-            machine.indexes().filter(|_| machine.commands_waiting() == 0).map(|indexes| indexes.last);
-        if core::mem::take(&mut process.has_failed_to_restore)
-            && process.failed_at.replace(local).is_some_and(|before| local < before + RESTORE_PAUSE)
-        {
-            return broken(
-                Rule::Efficiency,
-                format!("node {node} fails to restore one snapshot right after another"),
-            );
+        process.last = match machine.indexes() {
+            Some(indexes) if machine.commands_waiting() == 0 => Some(indexes.last),
+            Some(_) | None => None,
+        };
+        if process.has_failed_to_restore {
+            process.has_failed_to_restore = false;
+            let previous_failure = process.failed_at.replace(local);
+            if previous_failure.is_some_and(|before| local < before + RESTORE_PAUSE) {
+                return broken(
+                    Rule::Efficiency,
+                    format!("node {node} fails to restore one snapshot right after another"),
+                );
+            }
         }
         process.judge_timers(node, machine)?;
         process.judge_overdue(node, machine)?;
-        let Some(index) = process.appended.take().filter(|_| machine.pending_task().is_some()) else {
+        let Some(index) = process.appended.take() else { return Ok(()) };
+        if machine.pending_task().is_none() {
             return Ok(());
-        };
+        }
         let lag = machine.health().apply_lag;
         if self.lag_max.is_some_and(|most| lag >= most) {
             return broken(
@@ -144,7 +155,8 @@ impl Process {
             self.overdue = None;
             self.note_timer(entry.at, time_in(content));
         } else if is_command(entry) {
-            self.written = time_in(content).map(|time| (entry.at.index, time.elapsed()));
+            self.written =
+                time_in(content).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
         }
     }
 
@@ -155,16 +167,17 @@ impl Process {
             && machine.metadata().feature_level() >= TIMERS;
         let deadline = if fires_timers { machine.state_machine().told_deadline() } else { None };
         self.overdue.take_if(|overdue| Some(overdue.deadline) != deadline);
-        let (Some(deadline), Some((index, time)), Some(indexes)) = (deadline, written, machine.indexes())
-        else {
-            return Ok(());
-        };
+        let Some(deadline) = deadline else { return Ok(()) };
+        let Some(written) = written else { return Ok(()) };
+        let Some(indexes) = machine.indexes() else { return Ok(()) };
+        let time = written.time;
         if time <= deadline {
             return Ok(());
         }
-        let overdue = self.overdue.get_or_insert(Overdue { deadline, commands: 1, last: (index, time) });
-        if overdue.last.0 <= indexes.applied && overdue.last.1 + OVERTAKEN_EVERY <= time {
-            *overdue = Overdue { deadline, commands: overdue.commands + 1, last: (index, time) };
+        let overdue = self.overdue.get_or_insert(Overdue { deadline, commands: 1, last: written });
+        if overdue.last.index <= indexes.applied && overdue.last.time + OVERTAKEN_EVERY <= time {
+            overdue.commands += 1;
+            overdue.last = written;
         }
         if overdue.commands > OVERTAKEN_MAX {
             let what = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
@@ -182,11 +195,9 @@ impl Process {
 
     /// Checks the timers that a leader has written in this step.
     fn judge_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
-        let (Some(previous), Some(standing), Some(indexes)) =
-            (self.previous_burst.take(), machine.standing(), machine.indexes())
-        else {
-            return Ok(());
-        };
+        let Some(previous) = self.previous_burst.take() else { return Ok(()) };
+        let Some(standing) = machine.standing() else { return Ok(()) };
+        let Some(indexes) = machine.indexes() else { return Ok(()) };
         if standing.role != Role::Leader || previous.last.term != standing.term {
             return Ok(());
         }

@@ -94,7 +94,8 @@ impl MetadataRules {
                 }
                 let epochs = (partition.epoch, partition.leader_epoch);
                 let before = self.epochs.insert((node, id), epochs).unwrap_or_default();
-                if epochs.0 < before.0 || epochs.1 < before.1 {
+                let (previous_epoch, previous_leader_epoch) = before;
+                if partition.epoch < previous_epoch || partition.leader_epoch < previous_leader_epoch {
                     return violation(format!(
                         "the epochs of partition {id} went from {before:?} to {epochs:?}"
                     ));
@@ -109,7 +110,7 @@ impl MetadataRules {
         self.newest.as_ref().map(|(_, metadata)| metadata)
     }
 
-    /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost. `gone` are the removed nodes.
+    /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost.
     pub(crate) fn awaits_plan(&self, gone: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest().filter(|it| it.last_plan().is_some()) else { return false };
         let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
@@ -118,8 +119,7 @@ impl MetadataRules {
         (lacks_node || lacks_leader) && (metadata.plan().is_some() || kept(metadata, gone).is_some())
     }
 
-    /// Returns a description of what is missing at the end of the run. `members` are the running nodes, and `gone`
-    /// are the nodes that were removed from the cluster.
+    /// Returns a description of what is missing at the end of the run. `members` are the running nodes.
     pub fn unsettled(&self, members: &BTreeSet<u64>, gone: impl IntoIterator<Item = u64>) -> Option<String> {
         let Some((newest, metadata)) = &self.newest else {
             return Some("no node has begun a session".to_owned());
@@ -157,7 +157,9 @@ impl MetadataRules {
             for (number, partition) in (0..).zip(&record.partitions) {
                 let id = PartitionId { topic, number };
                 let lacks = |node: &&NodeId| is_there(node) && !partition.in_sync.contains(node);
-                if let (Some(_), Some(node)) = (partition.leader, partition.replicas.iter().find(lacks)) {
+                if partition.leader.is_some()
+                    && let Some(node) = partition.replicas.iter().find(lacks)
+                {
                     return Some(format!("node {node} is there, and not in sync in partition {id}"));
                 }
                 let moves = partition.reassignment.as_deref();

@@ -211,16 +211,15 @@ pub struct Checkers {
     /// Highest commit index of any node so far.
     commit: LogIndex,
     /// The latest term with a leader, and that leader.
-    latest_leader: (Term, u64),
+    latest_leader: Leadership,
     /// Whether the state of the application is undecodable at some time, by the plan of faults.
     expects_unreadable_state: bool,
-    /// Whether any node has reported a divergence, once the plan of faults has caused one.
-    has_reported_divergence: Option<bool>,
+    divergence: InjectedDivergence,
     /// Nodes that an operator wants to remove.
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     suspects: BTreeSet<u64>,
-    /// Whether each node takes its disk for full.
+    /// Whether each node considers its disk full.
     is_full: SortedMap<u64, bool>,
     /// Nodes with records that have decayed.
     decayed: BTreeSet<u64>,
@@ -230,9 +229,9 @@ pub struct Checkers {
     forgetful: BTreeSet<u64>,
     /// The value of `last` when that last happened.
     last_at_wipe: LogIndex,
-    /// Nodes whose stores were set aside and that have made nothing durable since.
+    /// Nodes whose stores were quarantined and that have made nothing durable since.
     begins_again: BTreeSet<u64>,
-    /// Nodes that run on an empty store because their damaged one was set aside.
+    /// Nodes that run on an empty store because their damaged one was quarantined.
     set_aside: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     forgers: BTreeSet<u64>,
@@ -243,6 +242,22 @@ pub struct Checkers {
     violation: Option<Violation>,
     /// Shortest time for which a follower that has heard from its leader votes for no other node.
     promise: Duration,
+}
+
+/// A term and its leader. The node is 0 before the first election.
+#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
+struct Leadership {
+    term: Term,
+    node: u64,
+}
+
+/// Whether the plan of faults has made a state machine diverge, and whether any node has reported that.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+enum InjectedDivergence {
+    #[default]
+    None,
+    Unreported,
+    Reported,
 }
 
 impl Checkers {
@@ -273,15 +288,21 @@ impl Checkers {
         }
     }
 
-    /// Records the verdict on a case that a rule is about.
+    /// Counts a case for the coverage of a rule, and records its verdict.
     pub fn judge(&mut self, rule: Rule, verdict: Verdict) {
         self.count(rule);
         self.note(verdict);
     }
 
-    /// Records that a rule has judged a case.
+    /// Counts a case for the coverage of a rule.
     pub fn count(&mut self, rule: Rule) {
         self.count_all(rule, 1);
+    }
+
+    fn count_if(&mut self, rule: Rule, applies: bool) {
+        if applies {
+            self.count(rule);
+        }
     }
 
     fn count_all(&mut self, rule: Rule, cases: u64) {

@@ -22,7 +22,9 @@ impl Monotone {
     pub fn settled(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
         let now = (term, indexes.commit, indexes.applied);
         let before = self.reached.insert(node, now).unwrap_or(now);
-        let decreases = now.0 < before.0 || now.1 < before.1 || now.2 < before.2;
+        let (previous_term, previous_commit, previous_applied) = before;
+        let decreases =
+            term < previous_term || indexes.commit < previous_commit || indexes.applied < previous_applied;
         let is_ordered = indexes.applied <= indexes.commit && indexes.commit <= indexes.last;
         if !decreases && is_ordered {
             return Ok(());

@@ -54,10 +54,11 @@ fn places(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     for Change { at, key, before, after } in
         changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
     {
-        let entry = after.as_ref().or(before.as_ref()).filter(|entry| entry.session.is_some());
-        places.extend(
-            entry.map(|entry| (entry.created, QueueEntry { key, gone: after.is_none().then_some(*at) })),
-        );
+        if let Some(entry) = after.as_ref().or(before.as_ref())
+            && entry.session.is_some()
+        {
+            places.insert(entry.created, QueueEntry { key, gone: after.is_none().then_some(*at) });
+        }
     }
     places
 }

@@ -14,27 +14,27 @@ use rivven_cluster::partition::replicas::io::Answer;
 use super::{Rule, Verdict, broken};
 use crate::cluster::observe::questions::answers;
 
-/// Remembers which nodes have founded which cluster.
+/// Remembers which nodes have bootstrapped which cluster.
 #[derive(Default)]
 pub struct OneCluster {
     /// Founders of the first cluster.
     founders: Option<VoterSet>,
-    /// Nodes whose founding of a cluster is durable. Those in `founding` are still writing it. If that write is lost,
-    /// the node founds the same cluster again.
+    /// Nodes whose bootstrap is durable. Those in `bootstrapping` are still writing it. If that write is lost, the node
+    /// bootstraps the same cluster again.
     founded_by: BTreeSet<u64>,
     founding: BTreeSet<u64>,
     /// Nodes of another cluster.
     elsewhere: BTreeSet<u64>,
-    /// Whether the first cluster has acknowledged a write since a second one exists. `beside` is a node of the second
-    /// cluster that has done so.
+    /// Whether the first cluster has acknowledged a write since a second one exists.
     continues: bool,
+    /// A node of the second cluster that has acknowledged a write.
     beside: Option<u64>,
     /// Time before which the clusters cannot have found each other.
     excused_until: Duration,
 }
 
 impl OneCluster {
-    /// Records a batch that `node` writes. It may found a cluster.
+    /// Records a batch that `node` writes. It may bootstrap a cluster.
     pub fn write(&mut self, node: u64, batch: &WriteBatch) {
         let Some(FormationState::Formed(founders)) = &batch.standing else { return };
         let first = self.founders.get_or_insert_with(|| founders.clone());
@@ -77,13 +77,13 @@ impl OneCluster {
         } else {
             self.continues = true;
         }
-        match self.beside.filter(|_| self.continues) {
-            None => Ok(()),
-            Some(node) => {
-                let what = format!("node {node} has founded a second cluster, and both acknowledge writes");
-                broken(Rule::OneCluster, what)
-            }
+        if self.continues
+            && let Some(node) = self.beside
+        {
+            let what = format!("node {node} has founded a second cluster, and both acknowledge writes");
+            return broken(Rule::OneCluster, what);
         }
+        Ok(())
     }
 }
 

@@ -11,11 +11,9 @@ use super::{Checkers, Exemption, Rule};
 impl Checkers {
     /// Checks the health that `node` reports.
     pub fn examine<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) {
-        let (Some(id), Some(members), Some(indexes)) =
-            (NodeId::new(node), machine.membership(), machine.indexes())
-        else {
-            return;
-        };
+        let Some(id) = NodeId::new(node) else { return };
+        let Some(members) = machine.membership() else { return };
+        let Some(indexes) = machine.indexes() else { return };
         if self.clusters.is_elsewhere(node) {
             return;
         }
@@ -43,7 +41,7 @@ impl Checkers {
 
     /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.
     pub fn operator_wipes(&mut self, node: u64, is_planned: bool) {
-        if let Some(id) = NodeId::new(node).filter(|_| is_planned) {
+        if is_planned && let Some(id) = NodeId::new(node) {
             self.procedures.wiped(id, self.now);
             self.records.note_whole();
         }

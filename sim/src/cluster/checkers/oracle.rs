@@ -20,7 +20,17 @@ use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 
 /// Time and ticket of the latest call among all operations that come earlier in the log.
-type LatestCall = (u64, Ticket);
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct LatestCall {
+    called: u64,
+    ticket: Ticket,
+}
+
+impl LatestCall {
+    fn of(operation: &Operation) -> LatestCall {
+        LatestCall { called: operation.called, ticket: operation.ticket }
+    }
+}
 
 /// Compares the history of the clients with the log.
 pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
@@ -33,7 +43,7 @@ pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &State
     for (_, queries) in queries.iter_mut().filter(|(index, _)| lacks(**index)) {
         queries.retain(|query| app.coordinates() && !query.call.bytes().starts_with(&own_query(&[])));
     }
-    let mut latest = (0, Ticket { client: 0, operation: 0 });
+    let mut latest = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
     let until = commands.adopted.as_ref().map_or(LogIndex::default(), |rows| rows.until);
     let ahead = commands.adopted.iter().flat_map(|rows| &rows.ahead).filter(|it| is_for_database(app, it));
     let before =
@@ -50,7 +60,8 @@ pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &State
         }
         let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
         context.version = *in_force;
-        if core::mem::replace(&mut version, *in_force) != *in_force {
+        if version != *in_force {
+            version = *in_force;
             machine.raised(&context);
         }
         if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
@@ -71,7 +82,7 @@ pub(super) fn judge<A: Application>(app: &A, history: &History, commands: &State
         if !is_of_lost(operation, index, commands) {
             judge_answer(index, operation, &answer, latest)?;
         }
-        latest = latest.max((operation.called, operation.ticket));
+        latest = latest.max(LatestCall::of(operation));
     }
     judge_queries(&machine, &queries, &mut latest)
 }
@@ -91,7 +102,9 @@ fn is_of_lost(operation: &Operation, index: LogIndex, commands: &StateMachineSaf
 fn queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
     let mut queries: SortedMap<LogIndex, Vec<&Operation>> = SortedMap::new();
     for operation in history.operations() {
-        if let (Call::Query(_), Outcome::Done { index, .. }) = (&operation.call, &operation.outcome) {
+        if let Call::Query(_) = &operation.call
+            && let Outcome::Done { index, .. } = &operation.outcome
+        {
             queries.entry(*index).or_default().push(operation);
         }
     }
@@ -108,7 +121,7 @@ fn judge_queries<M: StateMachine>(
         let before = *latest;
         for operation in queries {
             judge_answer(*index, operation, &machine.query(operation.call.bytes()), before)?;
-            *latest = (*latest).max((operation.called, operation.ticket));
+            *latest = (*latest).max(LatestCall::of(operation));
         }
     }
     Ok(())
@@ -122,10 +135,10 @@ fn judge_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: 
         let what = format!("{ticket:?} at index {index} was answered {told:?}, the log says {answer:?}");
         return broken(Rule::Oracle, what);
     }
-    if operation.returned.is_some_and(|returned| returned < latest.0) {
+    if operation.returned.is_some_and(|returned| returned < latest.called) {
         let what = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
-            latest.1
+            latest.ticket
         );
         return broken(Rule::Oracle, what);
     }

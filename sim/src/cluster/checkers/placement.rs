@@ -37,7 +37,7 @@ pub(crate) fn misplacement(
     })
 }
 
-/// Checks whether a partition could span more racks, whatever the room of the nodes.
+/// Checks whether a partition could span more racks, whatever the free space of the nodes.
 pub(super) fn is_crowded(metadata: &Metadata, replicas: &[NodeId]) -> bool {
     free_nodes(metadata, replicas).any(|node| improves_spread(metadata, replicas, node))
 }

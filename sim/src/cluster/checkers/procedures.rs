@@ -14,6 +14,9 @@ use super::{Rule, Verdict, broken};
 /// Longest time between the leader's last contact with a ready node and the end of that node.
 const LAST_CONTACT: Duration = Duration::from_secs(1);
 
+/// Number of leadership transfers among nodes that are being removed which is a violation.
+const FUTILE_TRANSFERS_LIMIT: usize = 3;
+
 /// Remembers which nodes replace which.
 #[derive(Default)]
 pub struct Procedures {
@@ -45,7 +48,7 @@ impl Procedures {
     /// Checks a leadership transfer between two nodes that are being removed. A leader may not know of the removal yet.
     pub fn transfers_among_leavers(&mut self, term: Term) -> Verdict {
         self.futile.insert(term);
-        if self.futile.len() < 3 {
+        if self.futile.len() < FUTILE_TRANSFERS_LIMIT {
             return Ok(());
         }
         broken(
@@ -66,11 +69,8 @@ impl Procedures {
             );
         }
         let silence = Duration::from_millis(to_u64(Knob::ReplacementMillis.or(30_000)));
-        match self
-            .stopped
-            .extract_if(.., |node, _| !votes(node))
-            .find(|(_, at)| now + LAST_CONTACT < *at + silence)
-        {
+        let mut demoted = self.stopped.extract_if(.., |node, _| !votes(node));
+        match demoted.find(|(_, at)| now + LAST_CONTACT < *at + silence) {
             None => Ok(()),
             Some((node, at)) => broken(
                 Rule::Procedures,

@@ -25,8 +25,9 @@ pub struct Promises {
 #[derive(Default)]
 struct Voter {
     promised: Option<Duration>,
-    /// The last read that the leader has asked it to confirm, and the time of that.
-    asked: (Bytes, Duration),
+    /// Context of the last read that the leader has asked it to confirm, and the time of that.
+    read_context: Bytes,
+    read_received_at: Duration,
     /// Time of the first vote request of each term.
     requests: SortedMap<Term, Duration>,
     transfers: BTreeSet<Term>,
@@ -43,11 +44,15 @@ impl Promises {
         if let Body::Vote(ballot) | Body::PreVote(ballot) = &message.body {
             let voter = self.voters.entry(node).or_default();
             voter.requests.entry(message.term).or_insert(now);
-            voter.transfers.extend(ballot.transfer.then_some(message.term));
+            if ballot.transfer {
+                voter.transfers.insert(message.term);
+            }
         } else if let Body::Heartbeat { context, .. } = &message.body
             && !context.is_empty()
         {
-            self.voters.entry(node).or_default().asked = (context.clone(), now);
+            let voter = self.voters.entry(node).or_default();
+            voter.read_context = context.clone();
+            voter.read_received_at = now;
         }
     }
 
@@ -56,27 +61,26 @@ impl Promises {
         let voter = self.voters.entry(node).or_default();
         if let Body::HeartbeatResponse { context, .. } = &message.body
             && !context.is_empty()
-            && *context == voter.asked.0
+            && *context == voter.read_context
         {
-            voter.promised = Some(voter.asked.1);
+            voter.promised = Some(voter.read_received_at);
         }
         let (Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict)) = &message.body else {
             return Ok(());
         };
-        let requested =
-            voter.requests.get(&message.term).filter(|_| !voter.transfers.contains(&message.term));
-        match voter.promised.zip(requested) {
-            Some((promised, requested))
-                if verdict.granted && promised < *requested && now + SLACK < promised + length =>
-            {
-                let what = format!(
-                    "node {node} votes in term {} only {:?} after its promise",
-                    message.term,
-                    now - promised
-                );
-                broken(Rule::ReadLeases, what)
-            }
-            Some(_) | None => Ok(()),
+        if !verdict.granted || voter.transfers.contains(&message.term) {
+            return Ok(());
         }
+        let Some(promised) = voter.promised else { return Ok(()) };
+        let Some(requested) = voter.requests.get(&message.term) else { return Ok(()) };
+        if promised < *requested && now + SLACK < promised + length {
+            let what = format!(
+                "node {node} votes in term {} only {:?} after its promise",
+                message.term,
+                now - promised
+            );
+            return broken(Rule::ReadLeases, what);
+        }
+        Ok(())
     }
 }

@@ -41,7 +41,9 @@ impl ReadLeases {
         {
             self.voted.insert(node, message.term);
         }
-        self.transferred.extend((message.body == Body::TimeoutNow).then_some(message.term));
+        if message.body == Body::TimeoutNow {
+            self.transferred.insert(message.term);
+        }
     }
 
     /// Checks whether the leader of a term has asked a successor to campaign.
@@ -61,10 +63,13 @@ impl ReadLeases {
         if self.transferred.contains(&term) {
             return violation("after a leadership transfer");
         }
-        let held = self.held.entry(leader).or_insert_with(|| (term, members.clone()));
-        if (held.0, &held.1) != (term, members) {
+        let (held_term, held_members) = self.held.entry(leader).or_insert_with(|| (term, members.clone()));
+        if *held_term != term || held_members != members {
             let is_alone = members.is_quorum(&NodeId::new(leader).into_iter().collect());
-            if core::mem::replace(held, (term, members.clone())).0 == term && !is_alone {
+            let is_same_term = *held_term == term;
+            *held_term = term;
+            *held_members = members.clone();
+            if is_same_term && !is_alone {
                 return violation("across a membership change");
             }
         }

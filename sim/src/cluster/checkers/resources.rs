@@ -53,7 +53,7 @@ pub(super) fn judge_effort(node: u64, effort: u64) -> Verdict {
 }
 
 /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent`, and
-/// the row after each piece.
+/// the row after each chunk.
 pub(super) fn judge_journal(node: u64, excess: u64, sent: u64) -> Verdict {
     let limit = to_u64(Knob::ReaderBytes.or(16 << 20)) + 2 * sent;
     if excess <= limit {

@@ -210,10 +210,9 @@ fn difference(
     is_without_tickets: bool,
 ) -> String {
     let index = now.index;
-    let bare = |executed: &Executed| {
-        Ticket::unwrap(&executed.command)
-            .filter(|_| !is_without_tickets)
-            .map_or(executed.command.clone(), |(_, bare)| executed.command.slice_ref(bare))
+    let bare = |executed: &Executed| match Ticket::unwrap(&executed.command) {
+        Some((_, bare)) if !is_without_tickets => executed.command.slice_ref(bare),
+        Some(_) | None => executed.command.clone(),
     };
     let command = |executed: &Executed| {
         let bare = bare(executed);

@@ -40,15 +40,22 @@ pub struct Steps {
 
 #[derive(Default)]
 struct Step {
-    /// The indexes and the first entry in memory, at the end of the previous step.
-    before: Option<(Indexes, Option<LogIndex>)>,
+    /// The log at the end of the previous step.
+    before: Option<LogState>,
     /// Number of inputs, and of those that are Raft messages.
-    inputs: (usize, usize),
+    inputs: usize,
+    raft_inputs: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     is_exempt: bool,
     answers: Tally,
     sent: SortedMap<NodeId, Tally>,
     changes: Vec<(LogIndex, Vec<Delta>)>,
+}
+
+#[derive(Clone, Copy)]
+struct LogState {
+    indexes: Indexes,
+    first_in_memory: Option<LogIndex>,
 }
 
 /// A sum of items. One item may exceed a budget, so the largest one does not count.
@@ -82,9 +89,13 @@ impl Steps {
 
     /// Records an input of `node`. A report of an unreachable peer belongs to the drain.
     pub fn input(&mut self, node: u64, input: &Input) {
-        let (all, of_raft) = &mut self.nodes.entry(node).or_default().inputs;
-        *all += usize::from(!matches!(input, Input::Unreachable(_)));
-        *of_raft += usize::from(matches!(input, Input::Message { message: Message::Raft(_), .. }));
+        let step = self.nodes.entry(node).or_default();
+        if !matches!(input, Input::Unreachable(_)) {
+            step.inputs += 1;
+        }
+        if matches!(input, Input::Message { message: Message::Raft(_), .. }) {
+            step.raft_inputs += 1;
+        }
     }
 
     /// Records an output of `node`.
@@ -113,7 +124,8 @@ impl Steps {
 
     /// Checks the step that `node` has completed at this time of its own clock.
     pub fn ended<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) -> Verdict {
-        let after = machine.indexes().map(|indexes| (indexes, machine.first_entry()));
+        let after =
+            machine.indexes().map(|indexes| LogState { indexes, first_in_memory: machine.first_entry() });
         let step = self.nodes.insert(node, Step { before: after, ..Step::default() }).unwrap_or_default();
         let violation = |what: String| broken(Rule::Resources, format!("in one step, node {node} {what}"));
         let allowed = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
@@ -121,19 +133,22 @@ impl Steps {
             return violation(format!("returns {} bytes of query results", step.answers.sum));
         }
         // A new cluster holds its first commands until it has its feature level.
-        if machine.commands_waiting() > 0
-            && machine.metadata().feature_level() == FEATURE_LEVEL
+        let has_ready_commands =
+            machine.commands_waiting() > 0 && machine.metadata().feature_level() == FEATURE_LEVEL;
+        if has_ready_commands
             && machine.halted().is_none()
             && machine.deadline() > Some(local + BATCHING_DELAY)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
+        let Some(before) = step.before else { return Ok(()) };
+        let Some(after) = after else { return Ok(()) };
         // A node that changes its role or installs a snapshot also works while it handles the inputs.
-        let Some(((before, _), (after, _))) =
-            step.before.zip(after).filter(|(before, after)| before.1 == after.1 && !step.is_exempt)
-        else {
+        if step.is_exempt || before.first_in_memory != after.first_in_memory {
             return Ok(());
-        };
+        }
+        let before = before.indexes;
+        let after = after.indexes;
         let applied = after.applied.value().saturating_sub(before.applied.value());
         let examined = match &step.changes[..] {
             [(at, deltas)] if *at < after.applied && !self.has_executor => {
@@ -147,7 +162,7 @@ impl Steps {
         // Each input and each proposal has a budget of its own.
         let most = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_BEYOND);
         match step.sent.iter().find(|(_, sent)| sent.counted() > most) {
-            Some((to, sent)) if step.inputs == (1, 1) && before.last == after.last => {
+            Some((to, sent)) if step.inputs == 1 && step.raft_inputs == 1 && before.last == after.last => {
                 violation(format!("sends {} entries to node {to}", sent.sum))
             }
             Some(_) | None => Ok(()),

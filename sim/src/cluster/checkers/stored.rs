@@ -44,11 +44,17 @@ struct DiskSummary {
     boot: BootId,
     standing: FormationState,
     hard_state: HardState,
-    /// Index at which the log begins, and the hash of the snapshot there.
-    start: (u64, u64),
+    start: LogStart,
     /// Sum of the entry hashes up to each entry. `base` is the sum up to the start of the log.
     sums: VecDeque<u64>,
     base: u64,
+}
+
+/// Index at which a log begins, and the hash of the snapshot there.
+#[derive(Default)]
+struct LogStart {
+    index: u64,
+    snapshot_hash: u64,
 }
 
 impl Stored {
@@ -114,10 +120,11 @@ impl Stored {
 }
 
 /// Returns the index and the hash of the snapshot with which a log begins.
-fn beginning(snapshot: &Snapshot) -> (u64, u64) {
+fn beginning(snapshot: &Snapshot) -> LogStart {
     let Snapshot { at, membership, state } = snapshot;
     // The state can be large, so it is hashed in place.
-    (at.index.value(), xxh3_64_with_seed(state, xxh3_64(&codec::encode(&(at, membership)))))
+    let snapshot_hash = xxh3_64_with_seed(state, xxh3_64(&codec::encode(&(at, membership))));
+    LogStart { index: at.index.value(), snapshot_hash }
 }
 
 impl DiskSummary {
@@ -141,8 +148,8 @@ impl DiskSummary {
         }
         self.begin(batch.snapshot.as_ref());
         if let Some(snapshot) = &batch.compact {
-            while self.start.0 < snapshot.at.index.value() {
-                self.start.0 += 1;
+            while self.start.index < snapshot.at.index.value() {
+                self.start.index += 1;
                 self.base = self.sums.pop_front().unwrap_or(self.base);
             }
             self.start = beginning(snapshot);
@@ -159,7 +166,7 @@ impl DiskSummary {
 
     fn put(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let place = entry.at.index.value().saturating_sub(self.start.0 + 1);
+            let place = entry.at.index.value().saturating_sub(self.start.index + 1);
             self.sums.truncate(to_usize(place));
             let before = self.sums.back().copied().unwrap_or(self.base);
             self.sums.push_back(before.wrapping_add(xxh3_64(&codec::encode(entry))));
@@ -168,7 +175,7 @@ impl DiskSummary {
 
     fn hash(&self) -> u128 {
         let sum = self.sums.back().map(|sum| sum.wrapping_sub(self.base));
-        let log = (self.start, self.sums.len(), sum);
+        let log = (self.start.index, self.start.snapshot_hash, self.sums.len(), sum);
         xxh3_128(&codec::encode(&(self.boot, &self.standing, self.hard_state, log)))
     }
 }

@@ -41,7 +41,9 @@ impl Survivor {
         let mut forced = None;
         self.awaited.retain(|id| match metadata.partition(*id) {
             Some(partition) if partition.leader.is_some() => {
-                forced = forced.or((partition.why == Why::Unclean).then_some(*id));
+                if partition.why == Why::Unclean {
+                    forced.get_or_insert(*id);
+                }
                 false
             }
             Some(_) => true,

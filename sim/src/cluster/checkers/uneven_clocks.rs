@@ -15,10 +15,10 @@ pub struct UnevenClocks(Vec<Range<Duration>>);
 impl UnevenClocks {
     pub(super) fn of(scenario: &Scenario) -> UnevenClocks {
         let period = |window: &Window| {
-            // The turmoil world begins and ends a fault in the tick after its time.
             let ends =
-                if matches!(window.fault, Fault::ClockJump { .. }) { window.begins } else { window.ends } + 2;
-            Duration::from_millis(window.begins)..Duration::from_millis(ends)
+                if matches!(window.fault, Fault::ClockJump { .. }) { window.begins } else { window.ends };
+            // The turmoil world begins and ends a fault in the tick after its time.
+            Duration::from_millis(window.begins)..Duration::from_millis(ends + 2)
         };
         let is_uneven =
             |window: &&Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });

@@ -24,7 +24,7 @@ pub struct Watched {
 }
 
 /// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
-fn is_same((found, due): (&Change<Entry>, &Change<Entry>)) -> bool {
+fn is_same(found: &Change<Entry>, due: &Change<Entry>) -> bool {
     let may_omit = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
     (found.at, &found.key, &found.after) == (due.at, &due.key, &due.after)
         && (found.before == due.before || (may_omit && found.before.is_none()))
@@ -34,8 +34,14 @@ fn is_same((found, due): (&Change<Entry>, &Change<Entry>)) -> bool {
 #[derive(Default)]
 pub struct Watches {
     watched: Vec<Watched>,
-    /// Watches that were rejected, with their positions and the last index of the log by then.
-    compacted: Vec<(Range, LogIndex, LogIndex)>,
+    compacted: Vec<RejectedWatch>,
+}
+
+/// A watch that could not continue after an index, while the log ended at `until`.
+struct RejectedWatch {
+    range: Range,
+    after: LogIndex,
+    until: LogIndex,
 }
 
 impl Watches {
@@ -46,7 +52,7 @@ impl Watches {
 
     /// Records that a watch could not continue after an index, while the log ended at `until`.
     pub fn compacted(&mut self, range: Range, after: LogIndex, until: LogIndex) {
-        self.compacted.push((range, after, until));
+        self.compacted.push(RejectedWatch { range, after, until });
     }
 
     /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read`.
@@ -55,7 +61,7 @@ impl Watches {
         if Knob::ChangeGroups.or(usize::MAX) < usize::MAX {
             return Ok(());
         }
-        let has_missed = |(range, after, until): &&(Range, LogIndex, LogIndex)| {
+        let has_missed = |RejectedWatch { range, after, until }: &&RejectedWatch| {
             *until > read
                 || changes
                     .iter()
@@ -63,7 +69,7 @@ impl Watches {
         };
         match self.compacted.iter().find(|watch| !has_missed(watch)) {
             None => Ok(()),
-            Some((range, after, _)) => broken(
+            Some(RejectedWatch { range, after, .. }) => broken(
                 Rule::Watches,
                 format!(
                     "a watch of {range:?} was rejected, although nothing in it has changed after {after}"
@@ -94,7 +100,9 @@ impl Watches {
             let due = changes[first..].iter().take_while(|change| change.at <= until);
             let due = due.filter(|change| range.contains(&change.key));
             let found = || received.changes.iter().filter(|change| change.at <= read);
-            if found().count() != due.clone().count() || !found().zip(due.clone()).all(is_same) {
+            if found().count() != due.clone().count()
+                || !found().zip(due.clone()).all(|(found, due)| is_same(found, due))
+            {
                 let due: Vec<&Change<Entry>> = due.collect();
                 let what =
                     format!("watch {watch} of {range:?} got {received:?} after {after}, the log has {due:?}");

@@ -45,7 +45,7 @@ pub fn add_database(
     });
     shape.offloads = true;
     if stream.chance(2, 3) {
-        // A copy of the ledger then takes several pieces.
+        // A copy of the ledger then takes several chunks.
         shape.snapshot_part_bytes = shape.snapshot_part_bytes.min(100);
     }
     shape.set_knob(Knob::BatchBytes, *pick(stream, &[1, 200, 60_000]));
@@ -54,7 +54,8 @@ pub fn add_database(
         && faults.iter().all(|window| {
             !window.fault.kind().is_operation() || window.fault.kind() == FaultKind::SlowMachine
         });
-    if world != WorldKind::Pure || !is_plain || shape.founders() < 3 || stream.chance(1, 3) {
+    let can_replace_databases = world == WorldKind::Pure && is_plain && shape.founders() >= 3;
+    if !can_replace_databases || stream.chance(1, 3) {
         return;
     }
     let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
@@ -80,10 +81,8 @@ pub fn add_scarcity(
     if is_plain {
         shape.set_knob(Knob::ReaderBytes, *pick(stream, &[300, 3000]));
     }
-    limits.fills = kind == Kind::Short
-        && world == WorldKind::Pure
-        && shape.program != Program::MapUpgrade
-        && stream.chance(1, 5);
+    let can_fill = kind == Kind::Short && world == WorldKind::Pure && shape.program != Program::MapUpgrade;
+    limits.fills = can_fill && stream.chance(1, 5);
     limits.copies_file = !limits.fills && stream.chance(1, 3);
     if limits.fills || limits.copies_file {
         limits.transfer_rate = 1 << 30;
@@ -142,7 +141,9 @@ impl Plan<'_> {
     pub(super) fn lose_leader_during_fetch(&mut self, begins: u64) {
         let leader = 1;
         let fetching = self.shape.nodes / 2 + 1;
-        let [cut_at, returns, lost_at] = [1500, 4000, 5500].map(|after| begins + after);
+        let cut_at = begins + 1500;
+        let returns = begins + 4000;
+        let lost_at = begins + 5500;
         self.need_all_nodes();
         self.need_transfers(begins);
         self.shape.extend_faults(2500);

@@ -30,16 +30,16 @@ pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
     plan.windows
 }
 
-/// Returns the number of nodes that may be lost for good, if operators remove or demote `taken` founders.
+/// Returns the number of nodes that may be lost for good, if operators remove or demote `taken` initial members.
 ///
-/// Only the remaining founders count, because a newcomer may not have joined yet.
+/// Only the remaining initial members count, because the others may not have joined yet.
 pub fn budget(shape: &Shape, taken: usize) -> usize {
     minority(shape.founders(), taken)
 }
 
 /// Returns the nodes that never come back under their IDs.
 ///
-/// A node with a damaged disk is not among them: its disk is set aside, and it joins again. A node with a wiped disk is
+/// A node with a damaged disk is not among them: its disk is quarantined, and it joins again. A node with a wiped disk is
 /// rejected.
 pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
     let kinds = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];

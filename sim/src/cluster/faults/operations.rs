@@ -32,11 +32,11 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 
 /// First ID of these faults, above the IDs of all others.
 const FIRST_ID: u64 = 1001;
-/// Time by which newcomers have joined, in milliseconds.
+/// Time by which all nodes have joined, in milliseconds.
 pub(super) const ALL_ARE_THERE: u64 = 14_000;
-/// Time without faults in which all newcomers become voters, in milliseconds.
+/// Time without faults in which all joining nodes become voters, in milliseconds.
 const ALL_VOTE_WITHIN: u64 = 7000;
-/// Time after its start in which the founder finds its cluster, or founds another one, in milliseconds.
+/// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
 const FOUNDING: u64 = 6000;
 /// Longest time that a wall clock is wrong, in milliseconds, and its largest error, in seconds.
 const SET_RIGHT_WITHIN: u64 = 3500;
@@ -97,14 +97,14 @@ impl<'a> Plan<'a> {
         self.next_id += 1;
     }
 
-    /// Ensures a minimum number of founders.
+    /// Ensures a minimum number of initial members.
     pub(super) fn need_founders(&mut self, least: u64) {
         let missing = least.saturating_sub(self.shape.founders());
         self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
         self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - least);
     }
 
-    /// Ensures that one node founds the cluster, and at least two others join it.
+    /// Ensures that one node bootstraps the cluster, and at least two others join it.
     fn need_one_founder(&mut self) {
         self.shape.nodes = self.shape.nodes.max(3);
         self.shape.newcomers = self.shape.nodes - 1;
@@ -194,7 +194,7 @@ impl<'a> Plan<'a> {
         self.add(begins, ends, fault);
     }
 
-    /// Takes the disk of a founder with a founding record at any time. Often no member can reach it then.
+    /// Takes the disk of the initial member with a founding record at any time. Often no member can reach it then.
     fn founder_with_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
         let begins = self.stream.between(1, self.shape.faults_until * 3 / 5);
@@ -203,14 +203,16 @@ impl<'a> Plan<'a> {
         match self.stream.below(3) {
             0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),
             1 => {
-                (2..=self.shape.nodes).for_each(|node| self.add(begins, silent_until, Fault::Pause { node }))
+                for node in 2..=self.shape.nodes {
+                    self.add(begins, silent_until, Fault::Pause { node });
+                }
             }
             _ => {}
         }
         self.add(begins, ends, fault);
     }
 
-    /// Delays the founder's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
+    /// Delays the initial member's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
     fn stall_founder(&mut self, until: u64) {
         self.need_calm(until - 2400, until);
         for to in 2..=self.shape.nodes {

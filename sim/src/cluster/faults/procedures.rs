@@ -15,7 +15,7 @@
 //! | `scale-up` | A new host joins, and the partitions are rebalanced. Its token must not admit another node. Sometimes an earlier join is cancelled first. |
 //! | `scale-down` | A node is drained and removed. |
 //! | `decay` | Records, the headers of their writes and snapshots are damaged on several running nodes, and at the end the snapshots of all. Each record stays intact on one node, or on two if another fault can remove a copy. Damage is undone in two cases: a reassignment has removed the last intact copy, or a node cannot start because it has not replaced a damaged snapshot or header yet. |
-//! | `disk-fills` | The disks of several nodes fill up with records, and retention must make room. |
+//! | `disk-fills` | The disks of several nodes fill up with records, and retention must free space. |
 //! | `unreadable-state` | For a while, the application cannot decode its own snapshots. No node may save one. |
 //! | `divergence` | The state machine of one node returns wrong results, or silently changes a large state. Some node must report it. |
 //! | `ailment` | All disks are slow. In a lasting run, one node instead has a hung disk, NAT, a closed gossip port or a stale DNS record, or gets no entries. |
@@ -38,7 +38,8 @@ const PROCEDURE_MAX: u64 = 90_000;
 const DIVERGENCE: u64 = 4500;
 /// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
 /// than a join.
-const SILENCES: [u64; 2] = [2000, 6000];
+const SHORT_SILENCE: u64 = 2000;
+const LONG_SILENCE: u64 = 6000;
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
 const KINDS: [FaultKind; 10] = [
@@ -105,7 +106,8 @@ impl Plan<'_> {
             FaultKind::ScaleUp => self.procedure(Fault::ScaleUp),
             FaultKind::RollingRestart => self.procedure(Fault::RollingRestart),
             FaultKind::VolumeReplacement => {
-                self.shape.set_knob(Knob::ReplacementMillis, SILENCES[usize::from(node.is_multiple_of(2))]);
+                let silence = if node.is_multiple_of(2) { LONG_SILENCE } else { SHORT_SILENCE };
+                self.shape.set_knob(Knob::ReplacementMillis, silence);
                 let count = self.stream.between(1, 3);
                 let nodes = (0..count).map(|step| (node + step) % self.shape.nodes + 1).collect();
                 self.procedure(Fault::VolumeReplacement { nodes });
@@ -153,7 +155,7 @@ impl Plan<'_> {
         self.shape.extend_quorum(PROCEDURE_MAX);
     }
 
-    /// Lets records fill the disks of some nodes, for long enough that these restart and work without room.
+    /// Lets records fill the disks of some nodes, for long enough that these restart and work without free space.
     fn full_disks(&mut self) {
         self.need_large_records();
         let begins = self.stream.between(3000, 5000);
@@ -187,7 +189,7 @@ impl Plan<'_> {
         shape.retained_entries = 100;
         shape.retained_bytes = 0;
         let begins = shape.faults_until - DIVERGENCE;
-        // A newcomer has no answers to compare until it has joined.
+        // A node has no answers to compare until it has joined.
         if node > shape.founders() {
             shape.extend_faults(ALL_ARE_THERE.saturating_sub(begins));
         }

@@ -1,4 +1,4 @@
-//! Plans the faults that wait for a step of a [`Transition`]. A fault at a random time rarely meets one.
+//! Plans the targeted faults (`Strike`), which wait for a step of a [`Transition`]. A fault at a random time rarely meets one.
 
 use rivven_cluster::rng::Stream;
 
@@ -9,10 +9,10 @@ use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 5000;
-/// Time before which nothing strikes, in milliseconds.
+/// Time before which no such fault occurs, in milliseconds.
 const QUIET_START: u64 = 1500;
 
-/// Aims some faults at the transitions that the run can have. They also strike while an operator follows a procedure.
+/// Aims some faults at the transitions that the run can have. They also occur while an operator follows a procedure.
 pub(super) fn add_strikes(stream: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let has = |kind: FaultKind| faults.iter().any(|window| window.fault.kind() == kind);
     let joins = shape.newcomers > 0 || has(FaultKind::ScaleUp) || has(FaultKind::VolumeReplacement);

@@ -1,4 +1,4 @@
-//! Plans the runs that put availability on [trial](Trial), and those in which a cluster is idle.
+//! Plans the runs in a [liveness mode](Trial), and those in which a cluster is idle.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::to_u64;
@@ -68,7 +68,7 @@ fn add_lasting(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults:
     if plan.shape.on_disk.is_some() && is_odd && damaged.is_empty() && plan.stream.chance(3, 4) {
         return plan.lose_leader_during_fetch(begins);
     }
-    // The diagnosis of an ailment is judged without other faults.
+    // The diagnosis of a gray failure is checked without other faults.
     if world == WorldKind::Pure && damaged.is_empty() && plan.stream.chance(1, 5) {
         let node = *pick(plan.stream, &healthy);
         return plan.lasting_ailment(node, begins);

@@ -231,13 +231,17 @@ impl Mark {
     }
 }
 
+/// Kind of the message with which a node whose state is on disk asks for another snapshot.
+const ASKS_FOR_SNAPSHOT: u64 = 3;
+
 /// Number of times that each mark was reached.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Coverage {
     counts: SortedMap<Mark, u64>,
-    /// Nodes that lead. `ends` has the last index that each node has written.
+    /// Nodes that lead.
     #[serde(skip)]
     leaders: BTreeSet<u64>,
+    /// The last index that each node has written.
     #[serde(skip)]
     ends: SortedMap<u64, LogIndex>,
     /// Membership as each node knows it.
@@ -312,7 +316,7 @@ impl Coverage {
             // The messages about a state on disk are at index 0, and have their kind as the length.
             Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {
                 match (parcel.at.index.value(), parcel.length) {
-                    (0, 3) => reachable!(self, SnapshotAsked),
+                    (0, ASKS_FOR_SNAPSHOT) => reachable!(self, SnapshotAsked),
                     (0, _) => {}
                     (_, _) => reachable!(self, SnapshotSent),
                 }
@@ -360,14 +364,15 @@ impl Coverage {
         {
             reachable!(self, LogTrimmed);
         }
-        let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) else { return };
+        let Some(first) = batch.entries.first() else { return };
+        let Some(last) = batch.entries.last() else { return };
         let end = self.ends.insert(node, last.at.index);
         if end.is_some_and(|end| first.at.index <= end) {
             reachable!(self, TailReplaced);
         }
     }
 
-    /// Notes the rare kinds of questions in a request.
+    /// Counts the rare kinds of partition requests.
     pub(crate) fn observe_request(&mut self, request: &Request) {
         for (_, _, question) in questions(request) {
             if matches!(question, Question::After(..)) {

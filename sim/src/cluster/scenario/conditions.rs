@@ -87,7 +87,9 @@ pub struct RecordLimits {
     pub waiting: u64,
 }
 
-/// What a run demands of every call of every program. Their timeouts and leases are then as long as in production.
+/// A liveness mode: what a run demands of every call of every program.
+///
+/// Their timeouts and leases are then as long as in production.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

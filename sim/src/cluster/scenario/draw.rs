@@ -158,7 +158,9 @@ impl Shape {
 
     /// Lowers a knob.
     pub fn set_knob(&mut self, knob: Knob, value: u64) {
-        self.knobs.extend(u16::try_from(value).ok().and_then(NonZeroU16::new).map(|value| (knob, value)));
+        if let Some(value) = u16::try_from(value).ok().and_then(NonZeroU16::new) {
+            self.knobs.insert(knob, value);
+        }
     }
 
     /// Returns the knobs of the run. They must be in effect while its nodes, clients and checkers run.

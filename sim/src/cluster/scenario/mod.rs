@@ -88,9 +88,9 @@ impl Scenario {
             "{nodes:?} nodes"
         );
         let (kind, variant) = Kind::of(seed, world);
-        let mut scenario = Scenario::of_kind(seed, world, (kind, variant), nodes, without);
+        let mut scenario = Scenario::of_kind(seed, world, kind, variant, nodes, without);
         if nodes.is_some_and(|nodes| nodes != scenario.shape.nodes) {
-            scenario = Scenario::of_kind(seed, world, (Kind::Short, variant), nodes, without);
+            scenario = Scenario::of_kind(seed, world, Kind::Short, variant, nodes, without);
         }
         scenario.faults.retain(|window| !without.contains(&window.fault.kind()));
         scenario
@@ -104,7 +104,8 @@ impl Scenario {
     fn of_kind(
         seed: u64,
         world: WorldKind,
-        (kind, variant): (Kind, u64),
+        kind: Kind,
+        variant: u64,
         nodes: Option<u64>,
         without: &BTreeSet<FaultKind>,
     ) -> Scenario {
@@ -144,7 +145,7 @@ impl Scenario {
         faults::add_trial(kind, root, world, &mut shape, &mut faults);
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
-            // The client of a sick node need not be served.
+            // The client of a faulty node need not be served.
             Some(Trial::Lasting) => false,
             None => !shape.is_large() && root.stream("embedder", 0).chance(1, 8),
         };
@@ -230,6 +231,7 @@ impl Scenario {
         if let Some((knob, least)) = shape.knob_below_minimum() {
             return senseless(format!("the knob {knob:?} must be at least {least}"));
         }
+        let (_, think_max) = shape.think;
         let ranges = [shape.think, shape.message_micros, shape.write_micros];
         if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
             return senseless(format!("the range from {low} to {high} is empty"));
@@ -247,7 +249,7 @@ impl Scenario {
             shape.replace_after,
             shape.election_max,
             shape.patience,
-            shape.think.1,
+            think_max,
             shape.slow_write,
             shape.distance,
             shape.ends,
@@ -255,8 +257,8 @@ impl Scenario {
         if times.into_iter().any(|time| time > TIME_MAX) {
             return senseless(format!("a time in the shape is longer than {TIME_MAX} ms"));
         }
-        let micros = [shape.message_micros.1, shape.write_micros.1];
-        if micros.into_iter().any(|time| time > TIME_MAX * 1000) || shape.clients.max(shape.pace) > 1000 {
+        let delays = [shape.message_micros, shape.write_micros];
+        if delays.into_iter().any(|(_, max)| max > TIME_MAX * 1000) || shape.clients.max(shape.pace) > 1000 {
             return senseless(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
@@ -303,13 +305,16 @@ impl Scenario {
             }
             let removed = if let Fault::JointRemoval { nodes } = &window.fault {
                 nodes.len()
+            } else if kind == FaultKind::ScaleDown {
+                1
             } else {
-                usize::from(kind == FaultKind::ScaleDown)
+                0
             };
             if to_u64(removed) >= shape.founders() {
                 return senseless(format!("fault {} removes all founders", window.id));
             }
-            if window.begins >= window.ends || !ids.insert(window.id) {
+            let is_duplicate = !ids.insert(window.id);
+            if window.begins >= window.ends || is_duplicate {
                 return senseless(format!("fault {} ends before it begins, or is there twice", window.id));
             }
         }

@@ -50,7 +50,8 @@ impl Shape {
             self.coordinators = if focus == Coordination { coordinators } else { 0 };
             self.group_members = if focus == Group { members } else { 0 };
             if focus != Log {
-                self.think = (self.think.0, self.think.1.max(300));
+                let (think_min, think_max) = self.think;
+                self.think = (think_min, think_max.max(300));
             }
             if self.uses_transactions() && self.is_narrow() {
                 self.append_bytes_max = self.append_bytes_max.max(200);
@@ -67,11 +68,12 @@ impl Shape {
     /// Returns whether the limits of Raft are so low that the clients of transactions would outrun a follower forever.
     pub(crate) fn is_narrow(&self) -> bool {
         // Less than a transaction per round trip.
-        (self.appends_in_flight_max == 1 && self.append_bytes_max <= 200)
-            // One entry in each append, while most followers have a slow write in progress.
-            || (self.append_bytes_max == 1 && self.slow_write_in < 10)
-            // Snapshots have the history of the map. In such small parts, a new member would never receive one in time.
-            || self.snapshot_part_bytes < 1000
+        let has_tiny_window = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
+        // One entry in each append, while most followers have a slow write in progress.
+        let has_slow_appends = self.append_bytes_max == 1 && self.slow_write_in < 10;
+        // Snapshots have the history of the map. In such small parts, a new member would never receive one in time.
+        let has_tiny_parts = self.snapshot_part_bytes < 1000;
+        has_tiny_window || has_slow_appends || has_tiny_parts
     }
 
     /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.

@@ -140,7 +140,7 @@ pub struct Shape {
     /// Whether one producer has a timeout of a few milliseconds, which its delayed batches outlast. Not in a trial.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_hasty_producer: bool,
-    /// Whether an idle store does its maintenance.
+    /// Whether an idle store does its maintenance (compaction).
     #[serde(default, skip_serializing_if = "is_default")]
     pub tidies: bool,
     /// Whether the flight recorders are on. Their recordings are replayed.
@@ -161,7 +161,7 @@ pub struct Shape {
     /// Whether the restricted programs lose and regain their access.
     #[serde(default)]
     pub suspends_access: bool,
-    /// Whether an operator adds the last newcomer, at about the time when it asks to join.
+    /// Whether an operator adds the last joining node, at about the time when it asks to join.
     #[serde(default, skip_serializing_if = "is_default")]
     pub adds_by_hand: bool,
     /// Whether an operator backs up the running cluster, in the pure world and unless a fault can lose acknowledged data.
@@ -204,7 +204,7 @@ pub struct Shape {
     /// Whether an application shuts its client down: that of its own node in the turmoil world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_embedder: bool,
-    /// Whether the only founder has a founding record, without which no node bootstraps. Only in the pure world.
+    /// Whether the only initial member has a founding record, without which no node bootstraps. Only in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_founding_record: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
@@ -245,7 +245,7 @@ pub struct Shape {
     /// Size of one part of a snapshot, in bytes.
     #[serde(default = "limits::snapshot_part_bytes")]
     pub snapshot_part_bytes: u64,
-    /// A client's pause before its next command, as a half-open range.
+    /// A client's think time before its next command, as a half-open range.
     pub think: (u64, u64),
     /// A client's timeout for one command.
     pub patience: u64,
@@ -310,7 +310,7 @@ pub const LEASE_DRIFT_MAX: i64 = 40_000;
 /// Maximum number of nodes in a generated shape, except in large runs.
 pub const NODES_MAX: u64 = 8;
 
-/// The founders and the newcomers of a small run.
+/// The numbers of initial members and of joining nodes in a small run.
 #[rustfmt::skip]
 const SMALL_SIZES: [(u64, u64); 20] = [
     (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0),
@@ -390,7 +390,7 @@ impl Shape {
         let nodes = *pick(stream, &[3, 3, 3, 3, 2, 1, 4]);
         Shape {
             nodes,
-            newcomers: u64::from(nodes == 4),
+            newcomers: if nodes == 4 { 1 } else { 0 },
             store: *pick(stream, &[Store::Batches, Store::Batches, Store::Segments]),
             gossip_period: *pick(stream, &[0, 0, 200]),
             beat_interval: *pick(stream, &[0, 0, 100]),
@@ -473,7 +473,7 @@ impl Shape {
         }
     }
 
-    /// Lets this many founders form the cluster, without the limits that would starve a large run.
+    /// Lets this many initial members form the cluster, without the limits that would starve a large run.
     pub(super) fn form_large(&mut self, founders: u64) {
         self.nodes = founders;
         self.newcomers = 0;
@@ -594,7 +594,7 @@ impl Shape {
         }
     }
 
-    /// Returns the number of founding nodes.
+    /// Returns the number of initial members.
     pub fn founders(&self) -> u64 {
         self.nodes - self.newcomers
     }
@@ -610,6 +610,7 @@ impl Shape {
             return self.goes_on_at + SUCCESSORS_DELAY * (node + self.successors - self.nodes);
         }
         let latest = if self.is_short() { 4000 } else { 9000 };
+        // The factor spreads the starts of the joining nodes.
         if node <= self.founders() { 0 } else { 2000 + node * 3701 % latest }
     }
 
@@ -653,10 +654,15 @@ impl Shape {
 
     /// Returns the times when nodes restart with the other version, each with its node.
     pub fn changes_version(&self) -> Vec<(u64, u64)> {
-        let upgrades = (1..=self.nodes).map(|node| (self.upgraded(node), node));
-        let upgrades = upgrades.filter(|_| (1..NEVER).contains(&self.upgrade_at));
-        let back = [self.downgrade_at, self.downgrade_at + DOWNGRADED].map(|at| (at, WHO_GOES_BACK));
-        upgrades.chain(back.into_iter().filter(|_| self.downgrade_at > 0)).collect()
+        let mut restarts = Vec::new();
+        if (1..NEVER).contains(&self.upgrade_at) {
+            restarts.extend((1..=self.nodes).map(|node| (self.upgraded(node), node)));
+        }
+        if self.downgrade_at > 0 {
+            restarts.push((self.downgrade_at, WHO_GOES_BACK));
+            restarts.push((self.downgrade_at + DOWNGRADED, WHO_GOES_BACK));
+        }
+        restarts
     }
 
     fn upgraded(&self, node: u64) -> u64 {

@@ -7,7 +7,7 @@
 //! longest timers. Except in long runs, the other quiet phases end once no call has failed for two seconds. A
 //! disturbance that outlasts the faults starts the time to recover again.
 //!
-//! On trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
+//! In a trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
 //! producer. A healthy node then has no slow background jobs, and is not replaced by its image.
 
 use core::time::Duration;
@@ -19,7 +19,7 @@ use super::shape::{SLOW_LOOKUP, Shape};
 
 /// Timeout of a `RaftNode`'s client.
 const PRODUCTION_TIMEOUT: u64 = 10_000;
-/// Timeout of a program that is not on trial. It is short, so that many calls end with an unknown outcome.
+/// Timeout of a program outside a trial. It is short, so that many calls end with an unknown outcome.
 const HASTY_TIMEOUT: u64 = 1500;
 
 impl Shape {
@@ -58,7 +58,7 @@ impl Shape {
     /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
     pub fn service_bound(&self) -> u64 {
         // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
-        // its full patience for an answer that never comes, and then once more to find the leader.
+        // its full timeout for a response that never comes, and then once more to find the leader.
         let names = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
         2000 + 6 * self.election_max + 2 * self.patience + names
     }
@@ -75,7 +75,7 @@ impl Shape {
 
     /// Returns the timeout of the application's clients after the faults.
     ///
-    /// A call needs more than their usual patience if it has to get past a faulty node, or to queue for a leader with a tiny limit.
+    /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader with a tiny limit.
     pub(crate) fn calm_patience(&self) -> u64 {
         let queues = self.proposals_max < self.clients + 3 * self.coordinators + 2 * self.group_members;
         if self.trial.is_some() || queues { PRODUCTION_TIMEOUT } else { self.patience }

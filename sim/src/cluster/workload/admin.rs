@@ -18,6 +18,8 @@ use crate::kit::runtime::choice::{below, pick};
 /// Maximum number of topics, besides the large one.
 const TOPICS_MAX: u64 = 3;
 
+/// Number of partitions beyond which a topic is not extended.
+const PARTITIONS_MAX: u32 = 12;
 /// Maximum number of replicas of a partition.
 pub(super) const REPLICAS_MAX: usize = 3;
 
@@ -27,16 +29,17 @@ const LARGE: &str = "large";
 /// Draws the next command for a cluster with this metadata.
 pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
     let found = metadata.all_partitions().nth(below(choices, metadata.partitions().max(1)));
+    let found_topic = found.map(|(id, _)| id.topic);
     match choices.below(16) {
         0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
-        3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
-        3 | 4 => extend(
-            metadata,
-            metadata
-                .topic_named(FIRST_TOPIC)
-                .filter(|_| choices.chance(1, 2))
-                .map_or(found?.0.topic, |(topic, _)| topic),
-        ),
+        3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found_topic? }),
+        3 | 4 => {
+            let topic = match metadata.topic_named(FIRST_TOPIC) {
+                Some((first, _)) if choices.chance(1, 2) => Some(first),
+                Some(_) | None => None,
+            };
+            extend(metadata, topic.unwrap_or(found_topic?))
+        }
         5 | 6 => drain(metadata, choices),
         7 => plan(metadata),
         8 if choices.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
@@ -49,7 +52,10 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
                 election: if choices.chance(1, 4) { Election::Preferred } else { Election::Designated(node) },
             })
         }
-        10 | 11 => reassign(metadata, found?, choices),
+        10 | 11 => {
+            let (partition, record) = found?;
+            reassign(metadata, partition, record, choices)
+        }
         12 => {
             let (node, record) = metadata.nodes().nth(below(choices, 8))?;
             let weight = u32::try_from(choices.between(1, 4)).ok()?;
@@ -63,10 +69,10 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
             Some(Command::ElectLeader { partition, epoch: record.epoch, election })
         }
         14 => {
-            let topic = found?.0.topic;
+            let topic = found_topic?;
             let version = metadata.topic(topic)?.version;
             let min = choices.between(1, 3);
-            let min_in_sync = u16::try_from(min).ok().filter(|_| choices.chance(3, 4));
+            let min_in_sync = if choices.chance(3, 4) { u16::try_from(min).ok() } else { None };
             let retention = choices.chance(1, 2).then(|| keep(choices));
             let recovery = choices
                 .chance(1, 6)
@@ -138,7 +144,7 @@ fn keep(choices: &mut Stream) -> Retention {
 
 fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let topic = metadata.topic(id)?;
-    let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < 12)?;
+    let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < PARTITIONS_MAX)?;
     let name = &topic.spec.name;
     let replicas = topic.spec.replicas;
     let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
@@ -169,13 +175,14 @@ pub fn move_replicas(metadata: &Metadata, choices: &mut Stream) -> Option<Comman
     let all: Vec<PartitionId> = metadata.all_partitions().map(|(id, _)| id).collect();
     let some = if moving.is_empty() || choices.chance(1, 3) { all } else { moving };
     let id = *some.get(below(choices, some.len().max(1)))?;
-    reassign(metadata, (id, metadata.partition(id)?), choices)
+    reassign(metadata, id, metadata.partition(id)?, choices)
 }
 
 /// Moves a partition to random nodes, or cancels its reassignment.
 fn reassign(
     metadata: &Metadata,
-    (partition, record): (PartitionId, &Partition),
+    partition: PartitionId,
+    record: &Partition,
     choices: &mut Stream,
 ) -> Option<Command> {
     let epoch = record.epoch;

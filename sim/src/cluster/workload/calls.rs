@@ -78,8 +78,10 @@ impl Actor {
             let began = self.moment().now;
             let result = call.await;
             // The programs have all the grants that they need.
-            let signal =
-                result.as_ref().err().filter(|_| self.client.is_some()).map_or(AccessSignal::None, E::access);
+            let signal = match &result {
+                Err(error) if self.client.is_some() => error.access(),
+                Ok(_) | Err(_) => AccessSignal::None,
+            };
             let outage =
                 result.as_ref().err().filter(|error| error.is_outage() || signal == AccessSignal::Denied);
             let failure = outage.map(|error| format!("the call at {place} has failed: {error}"));

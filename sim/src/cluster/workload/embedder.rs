@@ -4,7 +4,7 @@
 //!
 //! | After a graceful shutdown | Rule |
 //! |---|---|
-//! | each call that was in flight has succeeded | that of the run's trial |
+//! | each call that was in flight has succeeded | that of the run's `Trial` |
 //! | the next process gets the lock at once | the same |
 //! | each call of each object fails at once with `Closed` | `clients` |
 
@@ -78,8 +78,16 @@ impl Embedder {
     pub(crate) fn new(actor: Actor, client: Client, host: u64, past: Arc<Mutex<Past>>) -> Embedder {
         let name = format!("embedder {host}");
         let client = Client::with_timeout(&client, actor.timeout());
-        let (guard, watch, manager, in_flight) = Default::default();
-        Embedder { actor, client, name, past, guard, watch, manager, in_flight }
+        Embedder {
+            actor,
+            client,
+            name,
+            past,
+            guard: None,
+            watch: None,
+            manager: None,
+            in_flight: JoinSet::new(),
+        }
     }
 
     /// Works until this future is dropped.
@@ -92,7 +100,9 @@ impl Embedder {
             } else {
                 self.guard = None;
             }
-            while self.in_flight.join_next().await.transpose().expect("a write does not panic").is_some() {}
+            while let Some(result) = self.in_flight.join_next().await {
+                result.expect("a write does not panic");
+            }
             self.actor.pause(200, 800).await;
         }
         self.guard = None;
@@ -118,7 +128,10 @@ impl Embedder {
     async fn read_locally(&self) -> Option<()> {
         let actor = &self.actor;
         let client = &self.client;
-        let needs = Needs::Node(node_id(actor.node.filter(|_| actor.shape().program == Program::Ledger)?));
+        if actor.shape().program != Program::Ledger {
+            return None;
+        }
+        let needs = Needs::Node(node_id(actor.node?));
         let committed = actor.moment().committed;
         let query = Query::Deposited(0);
         if actor.one_in(2) {
@@ -155,9 +168,10 @@ impl Embedder {
             let key = self.name.clone();
             self.in_flight.spawn(async move { actor.demand(client.put(key, "running")).await });
         }
-        let Some(manager) = self.manager.as_ref().filter(|_| actor.works_on(Traffic::Records)) else {
+        let Some(manager) = &self.manager else { return };
+        if !actor.works_on(Traffic::Records) {
             return;
-        };
+        }
         let Some((topic, _)) = records::choose(actor, manager) else { return };
         let settings =
             ProducerSettings { timeout: actor.timeout(), batch_records: 2, ..ProducerSettings::default() };
@@ -182,10 +196,12 @@ impl Embedder {
             self.actor.reach(Mark::ShutDownUnderLoad);
         }
         let began = self.actor.moment().now;
-        let guard = self.guard.take();
+        let mut guard = self.guard.take();
         let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
         // The application cancels its work, or lets the shutdown do that.
-        let guard = guard.filter(|_| self.actor.one_in(2));
+        if guard.is_some() && !self.actor.one_in(2) {
+            guard = None;
+        }
         let works = async {
             if let Some(guard) = guard {
                 guard.lost().await;

@@ -1,6 +1,6 @@
 //! An operator who evicts the holder of a lock, and checks each signal that the manual promises for that.
 //!
-//! The lease is long, so that no expiry stands in for a signal. Each round counts as one call, which must not fail on trial.
+//! The lease is long, so that no expiry stands in for a signal. Each round counts as one call, which must not fail in a `Trial`.
 
 use core::time::Duration;
 
@@ -38,7 +38,7 @@ enum Failure {
 }
 
 fn expect(is_true: bool, what: &'static str) -> Result<(), Failure> {
-    is_true.then_some(()).ok_or(Failure::Untrue(what))
+    if is_true { Ok(()) } else { Err(Failure::Untrue(what)) }
 }
 
 pub(super) async fn evict(actor: Actor) {
@@ -48,7 +48,10 @@ pub(super) async fn evict(actor: Actor) {
         for number in 0..u64::MAX {
             sleep(actor.millis(100, 1000)).await;
             let ways = [Way::Revoke, Way::Withdraw, Way::EndSession];
-            let Some(way) = actor.pick(ways).filter(|_| actor.has_level(ACCESS_CHANGES)) else { continue };
+            let Some(way) = actor.pick(ways) else { continue };
+            if !actor.has_level(ACCESS_CHANGES) {
+                continue;
+            }
             let holder = holder(&format!("holder-{number}.client"), 0);
             let began = actor.moment().now;
             let client = actor.open_as(holder);

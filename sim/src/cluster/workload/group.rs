@@ -1,7 +1,7 @@
 //! The members of a consumer group, with each delivery guarantee of the manual.
 //!
-//! Members start late, leave and rejoin, crash, take their records in small pieces, and sometimes need longer for their records than a rebalance allows. When the work is
-//! over, they continue until the group has processed its backlog.
+//! Members start late, leave and rejoin, crash, take their records in small batches, and sometimes need longer for their
+//! records than a rebalance allows. When the work is over, they continue until the group has processed its backlog.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -28,7 +28,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
 
-/// Time that a member has for the records of a partition that it must give up.
+/// Time that a member has for the records of a partition that is being revoked.
 const HAND_OVER: Duration = Duration::from_millis(800);
 
 /// Returns what the calls of a group need.
@@ -53,7 +53,11 @@ enum Guarantee {
 #[derive(Clone, Default)]
 struct Database(Arc<Mutex<SortedMap<u32, Row>>>);
 
-type Row = (LogIndex, Option<RecordPosition>);
+#[derive(Default)]
+struct Row {
+    token: LogIndex,
+    position: Option<RecordPosition>,
+}
 
 impl Database {
     /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.
@@ -65,11 +69,14 @@ impl Database {
     ) -> Result<Option<RecordPosition>, &'static str> {
         let mut rows = lock(&self.0);
         let row = rows.entry(number).or_default();
-        if token < row.0 {
+        if token < row.token {
             return Err("the partition has a later owner");
         }
-        *row = (token, position.or(row.1.take()));
-        Ok(row.1.clone())
+        row.token = token;
+        if position.is_some() {
+            row.position = position;
+        }
+        Ok(row.position.clone())
     }
 }
 
@@ -121,7 +128,10 @@ impl Plan {
             hand_over_within: HAND_OVER,
             ..GroupSettings::default()
         });
-        options.records_max = actor.pick([4, 20, 500]).filter(|_| !actor.is_over()).unwrap_or(500);
+        options.records_max = match actor.pick([4, 20, 500]) {
+            Some(records_max) if !actor.is_over() => records_max,
+            Some(_) | None => 500,
+        };
         options.poll_interval_max = actor.one_in(3).then_some(HAND_OVER * 3 / 2);
         if self.guarantee != Guarantee::Elsewhere {
             return options;
@@ -130,7 +140,7 @@ impl Plan {
         let actor = actor.clone();
         options.with_positions(move |number, token| {
             let stored = database.update(number, token, None);
-            for _ in stored.iter().flatten() {
+            if matches!(stored, Ok(Some(_))) {
                 actor.reach(Mark::PositionSupplied);
             }
             core::future::ready(stored)
@@ -194,7 +204,10 @@ impl Plan {
             sleep(HAND_OVER * 2).await;
         }
         let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::Elsewhere;
-        batch.records.truncate(actor.pick(1..all).filter(|_| is_partial).unwrap_or(all));
+        let count = actor.pick(1..all);
+        if is_partial && let Some(count) = count {
+            batch.records.truncate(count);
+        }
         let end = batch.records.last()?.offset.next();
         let position = batch.position.before(end);
         let result =

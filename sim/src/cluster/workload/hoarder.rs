@@ -17,11 +17,11 @@ use crate::cluster::observe::coverage::Mark;
 pub(super) const COUNT: u64 = 6;
 /// Number of writes of each one with which they would overfill an empty disk.
 const WRITES_MAX: u32 = 60;
-/// Number of deletions, about a second apart, after which a healed cluster must have room.
+/// Number of deletions, about a second apart, after which a healed cluster must have free space.
 const DELETIONS_MAX: u32 = 8;
 const BURST: Duration = Duration::from_millis(2500);
 
-/// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion makes room again.
+/// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
 pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let command = if hides_growth { HIDDEN_HOARD } else { HOARD };
     let client = actor.open(Caller::Client);
@@ -83,7 +83,7 @@ async fn is_full(actor: &Actor, client: &Client, command: &[u8]) -> bool {
     actor.call(write).await == Ok(true)
 }
 
-/// Deletes the data, with retries until the work is over. Returns whether an attempt committed or was refused for lack of room.
+/// Deletes the data, with retries until the work is over. Returns whether an attempt committed or was refused for lack of space.
 async fn discard(actor: &Actor, client: &Client) -> bool {
     let mut is_refused = false;
     loop {

@@ -28,7 +28,7 @@
 //! | Joining nodes | a quarter | One or two nodes start later and know a single address. Sometimes an operator adds one of them, too. They must be members at the end, unless that address belongs to a lost node. |
 //! | Tenants | a fifth | An operator keeps restricting, revoking and reinstating three named clients, which try every kind of request, and each other's sessions. Removed nodes send requests, too. The other programs run as a restricted client. |
 //! | Suspensions | some of the runs with tenants | The operator also takes away the grants or revokes the name of the other programs, and gives their access back. It evicts the holder of a lock, and checks what the holder and its successor are told. |
-//! | Monitor | all | Polls `health` throughout the run. On trial, another program keeps a lease. |
+//! | Monitor | all | Polls `health` throughout the run. In a `Trial`, another program keeps a lease. |
 //! | Explorers | three quarters | One or two clients or operators draw calls about topics, records, groups, keys, locks, timers, nodes, tokens and access. |
 //! | Blunders | one in eight | There is one more explorer, and all of them also send requests that are invalid, too large or not permitted. Accountants also make stale reads. |
 //! | Gossip | three fifths | The nodes run SWIM over a network with the same faults. In one run of eight, they listen on `0.0.0.0` and must find their own addresses (pure world). |

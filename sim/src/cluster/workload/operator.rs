@@ -45,7 +45,7 @@ async fn repeat(actor: &Actor, window: &Window, until: u64) {
     }
 }
 
-/// Tries to add the last newcomer as a member, until shortly after its first start.
+/// Tries to add the last joining node as a member, until shortly after its first start.
 pub(super) async fn add_newcomer(actor: Actor) {
     let client = actor.open(Caller::Operator);
     let shape = actor.shape();
@@ -130,9 +130,9 @@ fn removal(members: &Members, node: NodeId) -> Vec<Step> {
 
 fn demotion(members: &Members, node: NodeId) -> Vec<Step> {
     let voters = of(members, Part::Voter).count();
-    let another = of(members, Part::Voter).find(|voter| *voter > node).filter(|_| voters >= 5);
     if voters < 3 {
         return Vec::new();
     }
+    let another = if voters >= 5 { of(members, Part::Voter).find(|voter| *voter > node) } else { None };
     [Step::Demote(node)].into_iter().chain(another.map(Step::Demote)).collect()
 }

@@ -263,7 +263,7 @@ impl Operator {
         {
             token = brief;
             why = "expired";
-            // Cluster time stands still without a leader, but a session ends only after its lifetime in cluster time.
+            // Cluster time stalls without a leader, but a session ends only after its lifetime in cluster time.
             let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
             sleep(BRIEF_LIFETIME * 3 / 2).await;
             if session.renew().await != Err(ClientError::SessionExpired) {
@@ -303,7 +303,11 @@ impl Operator {
             self.wait_ready(host).await;
             let is_removed = || async {
                 let members = self.client.members().await.map_err(text)?;
-                members.removed.contains(&former).then_some(()).ok_or(format!("the members are {members:?}"))
+                if members.removed.contains(&former) {
+                    Ok(())
+                } else {
+                    Err(format!("the members are {members:?}"))
+                }
             };
             self.repeat("the former member is removed", is_removed).await;
         }
@@ -367,11 +371,11 @@ impl Operator {
         };
         let is_listed = || async {
             let pending = self.client.pending_joins().await.map_err(text)?;
-            pending
-                .iter()
-                .any(|join| join.node == node)
-                .then_some(())
-                .ok_or(format!("{pending:?} are pending"))
+            if pending.iter().any(|join| join.node == node) {
+                Ok(())
+            } else {
+                Err(format!("{pending:?} are pending"))
+            }
         };
         self.repeat("the join is listed", is_listed).await;
         let cancel = || async { self.client.cancel_join(node).await.map_err(text) };

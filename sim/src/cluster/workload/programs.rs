@@ -77,7 +77,8 @@ impl Programs {
         }
         all.extend(of_databases(app, shape, actor));
         let is_built_in = app.is_built_in();
-        for _ in 0..shape.explorers + u64::from(shape.blunders) {
+        let explorers = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
+        for _ in 0..explorers {
             all.push(generator::program(actor(), Role::Explorer { is_built_in }));
         }
         if shape.adds_by_hand {

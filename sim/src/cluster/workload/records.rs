@@ -35,7 +35,10 @@ impl Workload {
     pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         for (place, actor) in self.0.into_iter().enumerate() {
-            let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
+            let acks = match actor.pick([Acks::All, Acks::Leader, Acks::None]) {
+                Some(acks) if place == 0 => acks,
+                Some(_) | None => Acks::All,
+            };
             let is_hasty = place == 2 && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
             let timeout = if actor.shape().has_defaults {
                 ProducerSettings::default().timeout
@@ -48,7 +51,7 @@ impl Workload {
                 tasks.spawn(produce_steadily(actor, Arc::clone(manager)));
                 continue;
             }
-            tasks.spawn(produce(actor, Arc::clone(manager), acks.unwrap_or(Acks::All), timeout));
+            tasks.spawn(produce(actor, Arc::clone(manager), acks, timeout));
         }
         tasks
     }
@@ -162,7 +165,9 @@ impl LastCommitted {
     ) {
         let Some((partition, offset)) = sending.await else { return };
         let last = lock(&self.0).insert(partition, (number, offset));
-        if last.is_some_and(|last| (last.0 < number) != (last.1 < offset)) {
+        if let Some((last_number, last_offset)) = last
+            && (last_number < number) != (last_offset < offset)
+        {
             actor.tell(ClientResponse::Reordered(partition));
         }
     }
@@ -209,12 +214,12 @@ pub(super) async fn send(
             let failure = Some(format!("a record has failed: {error}"));
             actor.report_call(began, needs, failure);
         }
-        Ok(Ok(written)) => match written.offset.filter(|_| acks == Acks::All) {
-            Some(offset) => {
+        Ok(Ok(written)) => match written.offset {
+            Some(offset) if acks == Acks::All => {
                 actor.tell(ClientResponse::Record { partition: written.partition, offset, value });
                 return Some((written.partition, offset));
             }
-            None => actor.reach(Mark::WrittenWithoutAll),
+            Some(_) | None => actor.reach(Mark::WrittenWithoutAll),
         },
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
         Err(_) => actor.tell(ClientResponse::Unwritten(value)),

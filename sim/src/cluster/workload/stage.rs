@@ -1,8 +1,8 @@
-//! The stage: what programs see of the world in which they run, and how they report to it.
+//! What programs see of the world in which they run, and how they report to it.
 //!
 //! ```text
-//!   world ── time, log indexes, phase ──► Stage ──► Actor: one for each program, with its own random stream
-//!   world ◄── Act: what a program has seen, or wants done to a host ──┘
+//!   world ── time, log indexes, phase ──► WorldHandle ──► Actor: one for each program, with its own random stream
+//!   world ◄── WorkloadEvent: an observation or a command ───┘
 //! ```
 
 use core::time::Duration;
@@ -286,7 +286,7 @@ impl WorldHandle {
     }
 }
 
-/// One program's access to the stage. Its clones share its random stream.
+/// One program's access to the world. Its clones share its random stream.
 #[derive(Clone)]
 pub(crate) struct Actor {
     stage: WorldHandle,
@@ -343,7 +343,10 @@ impl Actor {
     }
 
     pub(crate) fn open(&self, caller: Caller) -> Client {
-        self.open_as(self.client.filter(|_| caller == Caller::Client).unwrap_or_else(|| caller.into()))
+        match self.client {
+            Some(holder) if caller == Caller::Client => self.open_as(holder),
+            Some(_) | None => self.open_as(caller.into()),
+        }
     }
 
     pub(crate) fn open_as(&self, holder: Holder) -> Client {

@@ -1,6 +1,6 @@
 //! An operator who restricts the other programs, takes their access away in every way, and gives it back.
 //!
-//! Their locks, producers, consumers, watches and groups are judged by the usual rules meanwhile. On trial, they may be denied
+//! Their locks, producers, consumers, watches and groups are checked by the usual rules meanwhile. In a `Trial`, they may be denied
 //! only during a suspension, which must not look like an outage.
 
 use rivven_cluster::access::{Access, Grant, PolicyError, Resource, Revocation};
@@ -35,7 +35,8 @@ pub(super) async fn govern(actor: Actor) {
             }
             // A restore, or a late copy of a request, can bring an earlier suspension back.
             restore(&actor, &operator).await;
-            if core::mem::take(&mut suspends) {
+            if suspends {
+                suspends = false;
                 actor.report(WorkloadEvent::Suspends(false));
             }
         }

@@ -58,8 +58,10 @@ async fn govern(actor: Actor) {
     let operator = actor.open(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
-        let certificate = credentials(tenant, 0).sender().certificate.filter(|_| actor.one_in(2));
-        let revocation = certificate.map_or(Revocation::Name(tenant.principal), Revocation::Certificate);
+        let revocation = match credentials(tenant, 0).sender().certificate {
+            Some(certificate) if actor.one_in(2) => Revocation::Certificate(certificate),
+            Some(_) | None => Revocation::Name(tenant.principal),
+        };
         let change = async {
             match actor.below(12) {
                 0 => operator.unrestrict(tenant.principal).await,
@@ -102,11 +104,10 @@ async fn haunt(actor: Actor) {
             continue;
         };
         let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
-        let Some((removed, address)) = actor.pick(members.removed.iter().copied()).zip(address) else {
-            continue;
-        };
+        let Some(removed) = actor.pick(members.removed.iter().copied()) else { continue };
+        let Some(address) = address else { continue };
         let requests = [
-            Request::Query { query: KEYS[0].0.into() },
+            Request::Query { query: KEYS[0].key.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
         ];
         let ghost = actor.open(Caller::Node(removed));
@@ -204,7 +205,7 @@ impl Tenant {
     }
 
     fn key(&self) -> Bytes {
-        self.actor.pick(KEYS).expect("there are keys").0.into()
+        self.actor.pick(KEYS).expect("there are keys").key.into()
     }
 
     fn range(&self) -> Range {
@@ -215,7 +216,7 @@ impl Tenant {
                     .unwrap_or_default(),
             ),
             1 => Range::between("t/a/1", "t/b/1"),
-            2 => Range::between(KEYS[3].0, "rivven/barrier/4/t/c"),
+            2 => Range::between(KEYS[3].key, "rivven/barrier/4/t/c"),
             _ => Range::key(self.key()),
         }
     }

@@ -11,29 +11,42 @@ const BACK: u64 = 3000;
 /// The releases of the user's program on each node.
 #[derive(Clone, Debug, Default)]
 pub struct Upgrades {
-    /// Time in milliseconds, node, and the release that it runs from then on. Ordered by time.
-    steps: Vec<(u64, u64, u16)>,
+    /// Ordered by time.
+    steps: Vec<Deployment>,
+}
+
+/// A node runs a release from a time on, in milliseconds.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Deployment {
+    at: u64,
+    node: u64,
+    release: u16,
 }
 
 impl Upgrades {
     /// Plans the upgrades to all `releases`, while there are faults. Each release reaches the nodes in a random order, and may be
-    /// taken back from one of them for a while. Plans nothing if an operator upgrades the nodes.
+    /// rolled back on one of them for a while. Plans nothing if an operator upgrades the nodes.
     pub fn draw(seed: Seed, shape: &Shape, releases: u16) -> Upgrades {
         let mut choices = seed.stream("releases", 0);
+        if shape.upgrade_at == NEVER {
+            return Upgrades::default();
+        }
         let mut steps = Vec::new();
-        // The last part is for the time in which the last release was taken back.
+        // The last part is for the time in which the last release was rolled back.
         // A graceful trial begins when the nodes have recovered from these restarts.
         let is_graceful = shape.trial == Some(Trial::Graceful);
         let until = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
         let part = (until / (u64::from(releases) + 1)).max(1);
-        for release in (2..=releases).filter(|_| shape.upgrade_at != NEVER) {
+        for release in 2..=releases {
             let begins = part * u64::from(release - 1);
             let times =
                 (1..=shape.nodes).map(|node| (begins + choices.below(part), node)).collect::<Vec<_>>();
-            steps.extend(times.iter().map(|(at, node)| (*at, *node, release)));
-            if let (true, Some((at, node))) = (choices.chance(1, 3) && !is_graceful, times.first()) {
+            steps.extend(times.iter().map(|(at, node)| Deployment { at: *at, node: *node, release }));
+            let rolls_back = choices.chance(1, 3) && !is_graceful;
+            if rolls_back && let Some(&(at, node)) = times.first() {
                 let back = at + choices.below(part);
-                steps.extend([(back, *node, release - 1), (back + BACK, *node, release)]);
+                steps.push(Deployment { at: back, node, release: release - 1 });
+                steps.push(Deployment { at: back + BACK, node, release });
             }
         }
         steps.sort_unstable();
@@ -42,7 +55,7 @@ impl Upgrades {
 
     /// Returns the times at which a node restarts with another release, in milliseconds.
     pub fn steps(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.steps.iter().map(|(at, node, _)| (*at, *node))
+        self.steps.iter().map(|step| (step.at, step.node))
     }
 
     /// Returns the release that a node runs if it starts at this time, in milliseconds.
@@ -56,7 +69,7 @@ impl Upgrades {
     }
 
     fn until(&self, node: u64, at: u64) -> impl Iterator<Item = u16> {
-        let of_node = self.steps.iter().filter(move |(begins, of, _)| *of == node && *begins <= at);
-        of_node.map(|(_, _, release)| *release)
+        let of_node = self.steps.iter().filter(move |step| step.node == node && step.at <= at);
+        of_node.map(|step| step.release)
     }
 }

@@ -26,8 +26,8 @@ use crate::cluster::observe::questions::questions;
 /// Follows the policy in the committed log, and the requests of callers with a name.
 #[derive(Default)]
 pub struct Permissions {
-    /// The policy after each committed change, with the number of requested changes that are settled by then.
-    history: SortedMap<LogIndex, (Model, usize)>,
+    /// The policy after each committed change.
+    history: SortedMap<LogIndex, PolicyVersion>,
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
     requested: Vec<Change>,
     /// Last committed index.
@@ -43,6 +43,13 @@ pub struct Permissions {
     pub(super) is_blind: bool,
 }
 
+#[derive(Clone, Default)]
+struct PolicyVersion {
+    model: Model,
+    /// Number of the requested changes that are settled by then.
+    settled: usize,
+}
+
 #[derive(Default)]
 struct Process {
     sender: Option<Sender>,
@@ -50,7 +57,7 @@ struct Process {
     applied: LogIndex,
     removed: BTreeSet<NodeId>,
     asked: SortedMap<RequestId, PendingRequest>,
-    /// Why the node had to refuse each unanswered question, by caller, mailbox and tag. A later exchange may bring its answer.
+    /// Why the node had to refuse each open request, by caller, mailbox and tag. A later exchange may bring its response.
     forbidden: SortedMap<(Principal, u64, u64), String>,
 }
 
@@ -86,24 +93,24 @@ impl Permissions {
     /// Continues with the policy in the log of the only survivor.
     pub fn continues_alone(&mut self, durable: &Durable) {
         let at = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
-        let mut model = self.model_at(at).0;
-        for it in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
-            model.apply(&it);
+        let mut model = self.policy_at(at).model;
+        for change in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
+            model.apply(&change);
         }
         // A backup may be from before an earlier recovery, so the history stays.
         self.known = self.known.next();
-        self.history.insert(self.known, (model, self.requested.len()));
+        self.history.insert(self.known, PolicyVersion { model, settled: self.requested.len() });
         self.owners = Default::default();
         self.claims = Default::default();
     }
 
-    fn model_at(&self, index: LogIndex) -> (Model, usize) {
+    fn policy_at(&self, index: LogIndex) -> PolicyVersion {
         self.history.range(..=index).next_back().map(|(_, found)| found.clone()).unwrap_or_default()
     }
 
     /// Returns why a node that knows this commit index has to refuse a request.
     fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
-        let (mut model, settled) = self.model_at(commit.min(self.known));
+        let PolicyVersion { mut model, settled } = self.policy_at(commit.min(self.known));
         for change in self.requested[settled..].iter() {
             model.widen(change);
         }
@@ -112,7 +119,7 @@ impl Permissions {
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
     fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
-        let (mut model, settled) = self.model_at(applied.min(self.known));
+        let PolicyVersion { mut model, settled } = self.policy_at(applied.min(self.known));
         let needed = grants_of_programs();
         model.suspends(programs, &needed)
             || self.requested[settled..].iter().any(|change| {
@@ -136,12 +143,15 @@ impl Permissions {
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
     pub(super) fn refuses_old_session(&self, index: LogIndex, content: Option<&Content>, level: u16) -> bool {
-        let Some(Content::Command(entry)) = content.filter(|_| level < ACCESS_CHANGES) else { return false };
+        if level >= ACCESS_CHANGES {
+            return false;
+        }
+        let Some(Content::Command(entry)) = content else { return false };
         let Some(caller) = caller_in(entry) else { return false };
         let Some((Some(ticket), _)) = command_in(entry) else { return false };
         caller.name() == Some(PROGRAMS)
             && !self.owners.contains_key(&ticket.session)
-            && self.model_at(index).0.restricts(&caller)
+            && self.policy_at(index).model.restricts(&caller)
     }
 
     pub fn input(&mut self, node: u64, input: &Input) {
@@ -162,9 +172,12 @@ impl Permissions {
         }
         let mut asked = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
         let needs = if asked.is_in_order || asked.mailbox.is_some() { &[][..] } else { &asked.needs };
-        asked.objection = match is_removed {
-            true => (!is_open_to_removed_nodes(request)).then(|| format!("{} is removed", sender.principal)),
-            false => self.objection(commit, &sender, needs),
+        asked.objection = if !is_removed {
+            self.objection(commit, &sender, needs)
+        } else if is_open_to_removed_nodes(request) {
+            None
+        } else {
+            Some(format!("{} is removed", sender.principal))
         };
         if let Some(mailbox) = asked.mailbox {
             for ((tag, ..), need) in questions(request).into_iter().zip(&asked.needs) {
@@ -185,20 +198,29 @@ impl Permissions {
             process.removed = members.removed().iter().copied().filter(|it| !members.contains(*it)).collect();
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
-        let (commit, Some(asked)) = (process.commit, process.asked.remove(id)) else { return Ok(()) };
-        let mut of_question = None;
-        if let Some((mailbox, exchanged)) = asked.mailbox.zip(reply.exchanged()) {
+        let commit = process.commit;
+        let Some(asked) = process.asked.remove(id) else { return Ok(()) };
+        let mut exchange_objection = None;
+        if let Some(mailbox) = asked.mailbox
+            && let Some(exchanged) = reply.exchanged()
+        {
             for (tag, result) in &exchanged.answers {
                 let objection = process.forbidden.remove(&(asked.sender.principal, mailbox, *tag));
-                of_question = of_question.or(objection.filter(|_| has_passed(result)));
+                if exchange_objection.is_none() && has_passed(result) {
+                    exchange_objection = objection;
+                }
             }
         }
         let fail =
             |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));
         // The programs also send what is malformed, and what only a later release understands.
-        if matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"))
-            && asked.sender.principal.name() == Some(PROGRAMS)
-            && !(asked.ends_session && asked.session.is_some_and(|id| !self.owners.contains_key(&id)))
+        let is_denied =
+            matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"));
+        let is_workload_denied = is_denied && asked.sender.principal.name() == Some(PROGRAMS);
+        let ends_ownerless_session =
+            asked.ends_session && asked.session.is_some_and(|id| !self.owners.contains_key(&id));
+        if is_workload_denied
+            && !ends_ownerless_session
             && !self.may_be_suspended(asked.applied, &asked.sender.principal)
         {
             return fail("the client has the permission".to_owned());
@@ -206,14 +228,19 @@ impl Permissions {
         if self.is_blind || !is_success(reply) {
             return Ok(());
         }
-        let of_records =
-            has_records(reply).then(|| self.objection(commit, &asked.sender, &[READS])).flatten();
-        if let Some(why) = of_records.or(of_question).or_else(|| asked.objection.clone()) {
+        if has_records(reply)
+            && let Some(why) = self.objection(commit, &asked.sender, &[READS])
+        {
+            return fail(why);
+        }
+        if let Some(why) = exchange_objection.or_else(|| asked.objection.clone()) {
             return fail(why);
         }
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
-        } else if let (Reply::Answer { applied, .. }, true) = (reply, asked.is_in_order) {
+        } else if asked.is_in_order
+            && let Reply::Answer { applied, .. } = reply
+        {
             *applied
         } else {
             return Ok(());
@@ -226,20 +253,25 @@ impl Permissions {
     pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
         self.known = self.known.max(index);
         self.is_blind |= content.is_none() && index > BIRTH.index;
-        let Some(Content::Command(entry)) = content.filter(|_| !self.is_blind) else { return Ok(()) };
+        if self.is_blind {
+            return Ok(());
+        }
+        let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
-            let (mut model, settled) = self.model_at(index);
+            let PolicyVersion { mut model, settled } = self.policy_at(index);
             let place = self.requested[settled..].iter().position(|requested| *requested == change);
             model.apply(&change);
             // A later copy of the same request may still follow.
-            self.history.insert(index, (model, settled + place.unwrap_or_default()));
+            self.history.insert(index, PolicyVersion { model, settled: settled + place.unwrap_or_default() });
         }
         match (caller_in(entry), command_in(entry)) {
             (Some(caller), None) => _ = self.owners.insert(index, caller),
             (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
                 self.callers.insert(index, caller);
-                if let Some(why) =
-                    self.model_at(index).0.objection(&Sender::new(caller, None), &needs_of_command(command))
+                if let Some(why) = self
+                    .policy_at(index)
+                    .model
+                    .objection(&Sender::new(caller, None), &needs_of_command(command))
                 {
                     return broken(
                         Rule::Access,
@@ -254,12 +286,11 @@ impl Permissions {
 
     fn judge_claims(&mut self) -> Verdict {
         while let Some((index, all)) = self.claims.pop_first_if(|index, _| *index <= self.known) {
-            let model = self.model_at(index).0;
+            let model = self.policy_at(index).model;
             for PendingRequest { sender, needs, session, is_proposal, .. } in all {
                 let owner = session.and_then(|session| self.owners.get(&session));
-                let other = owner
-                    .or(self.callers.get(&index).filter(|_| is_proposal))
-                    .filter(|it| **it != sender.principal);
+                let caller = if is_proposal { self.callers.get(&index) } else { None };
+                let other = owner.or(caller).filter(|principal| **principal != sender.principal);
                 let of_other = other.map(|other| format!("the entry or its session belongs to {other}"));
                 if let Some(why) = model.objection(&sender, &needs).or(of_other) {
                     let what = format!(
@@ -299,8 +330,12 @@ impl PendingRequest {
                 session = Some(ticket.session);
             }
             let is_of_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
-            let needs = proposal.command().map(|command| needs_of_command(command));
-            (needs.unwrap_or_else(|| Vec::from_iter(is_of_topic.then_some(WRITES))), true)
+            let needs = match proposal.command() {
+                Some(command) => needs_of_command(command),
+                None if is_of_topic => vec![WRITES],
+                None => Vec::new(),
+            };
+            (needs, true)
         } else if request.is_of_records() {
             (questions(request).iter().map(|(.., it)| need_of(it)).collect(), false)
         } else if let Request::Query { query } | Request::QueryStale { query } = request {

@@ -91,10 +91,10 @@ impl Model {
 fn touched(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
     // Only a range that begins among the system keys includes them.
     let is_system = !range.contains(b"") && !range.contains(b"r");
-    let keys = KEYS.iter().filter(move |(key, resource, _)| {
-        range.contains(key.as_bytes()) && (is_system || *resource == Resource::Key)
+    let keys = KEYS.iter().filter(move |known| {
+        range.contains(known.key.as_bytes()) && (is_system || known.resource == Resource::Key)
     });
-    keys.map(move |(_, resource, name)| (access, *resource, *name))
+    keys.map(move |known| (access, known.resource, known.name))
 }
 
 pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
@@ -121,8 +121,10 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
 
 pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
     const MARK_BYTES: usize = 16;
-    let decoded =
-        query.get(MARK_BYTES..).filter(|_| rivven_cluster::kv::looks_like_a_query(query)).map(codec::decode);
+    let decoded = match query.get(MARK_BYTES..) {
+        Some(body) if rivven_cluster::kv::looks_like_a_query(query) => Some(codec::decode(body)),
+        Some(_) | None => None,
+    };
     let range = match decoded {
         None => Range::key(query.to_vec()),
         Some(Ok(Query::Scan(scan))) => scan.range,

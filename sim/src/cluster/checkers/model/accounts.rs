@@ -41,7 +41,9 @@ impl Accounts {
 
     /// Applies a command. Its cluster time is unknown if the model lacks its state.
     pub(super) fn apply(&mut self, executed: &Executed, command: Command, time: Option<Duration>) {
-        if let (Command::Alarm(millis), Some(time)) = (&command, time) {
+        if let Command::Alarm(millis) = &command
+            && let Some(time) = time
+        {
             self.deadlines = self.deadlines.split_off(&time);
             self.deadlines.insert(time + Duration::from_millis(*millis));
         }

@@ -29,7 +29,7 @@ use self::accounts::Accounts;
 pub(crate) use self::claim::{Claim, When};
 pub(crate) use self::state::State;
 use self::tokens::Enrollment;
-pub(crate) use self::topics::Topics;
+pub(crate) use self::topics::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES, Topics};
 use super::coordination::Coordination;
 use super::state_machine_safety::StateMachineSafety;
 use super::{Rule, Verdict, broken};
@@ -90,7 +90,9 @@ impl Model {
         self.read = index;
         if let Some(command) = entry.command() {
             self.time = self.time.max(time_in(command).unwrap_or_default().elapsed());
-            if let (Some(tokens), Some(change)) = (&mut self.tokens, tokens::change_in(command)) {
+            if let Some(tokens) = &mut self.tokens
+                && let Some(change) = tokens::change_in(command)
+            {
                 Arc::make_mut(tokens).apply(self.time, change);
             }
         }
@@ -163,9 +165,10 @@ impl Model {
                 None => {}
             }
         }
-        (refuted > until.value() - from.value()).then(|| {
-            broken(Rule::Model, format!("{what}, which no state from index {from} to {until} explains"))
-        })
+        if refuted <= until.value() - from.value() {
+            return None;
+        }
+        Some(broken(Rule::Model, format!("{what}, which no state from index {from} to {until} explains")))
     }
 }
 

@@ -72,7 +72,7 @@ impl Enrollment {
         self.tokens.iter().find(|(key, _)| id_of(key) == id).map(|(_, token)| token)
     }
 
-    /// Applies a change. Returns whether the tables had room for it.
+    /// Applies a change. Returns whether the tables had capacity for it.
     pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
         self.admissions.retain(|_, open| now < open.expires);

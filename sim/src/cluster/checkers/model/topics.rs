@@ -10,6 +10,13 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::checkers::{Rule, Verdict, broken};
 
+/// Feature level from which the replication factor of a topic can change.
+pub(crate) const FACTOR_CHANGES: u16 = 7;
+/// Feature level from which a draining node gets no new replicas.
+pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
+/// Feature level from which a minority of new replicas may be on inactive nodes.
+const INACTIVE_REPLICAS: u16 = 7;
+
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Topics(SortedMap<TopicId, Topic>);
 
@@ -99,7 +106,7 @@ impl Topics {
         let outcome =
             self.0.get_mut(&id).and_then(|it| it.configure(TopicSpec { replicas, ..it.spec.clone() }));
         let found = Topics::of(metadata);
-        if outcome == Some(Outcome::Changed) && metadata.feature_level() >= 7 && found == *self {
+        if outcome == Some(Outcome::Changed) && metadata.feature_level() >= FACTOR_CHANGES && found == *self {
             return Ok(());
         }
         broken(Rule::Model, format!("a change of a replication factor gives {found:?}, not {self:?}"))
@@ -170,7 +177,10 @@ impl Topic {
         if spec == self.spec {
             return Some(Outcome::Same);
         }
-        self.spec = Some(spec).filter(is_valid)?;
+        if !is_valid(&spec) {
+            return None;
+        }
+        self.spec = spec;
         self.version += 1;
         Some(Outcome::Changed)
     }
@@ -188,14 +198,15 @@ fn is_valid_name(name: &str) -> bool {
 
 /// Checks that a node is registered, and from level 7 that it is not draining.
 fn stays(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|it| !it.is_draining || metadata.feature_level() < 7)
+    metadata.node(node).is_some_and(|it| !it.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS)
 }
 
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active = |node: &&NodeId| metadata.node(**node).is_some_and(|it| it.state == NodeState::Active);
     let fits = |nodes: &Vec<NodeId>| {
         let staying = BTreeSet::from_iter(nodes.iter().filter(|node| stays(metadata, **node)));
-        let needed = if metadata.feature_level() >= 7 { nodes.len() / 2 + 1 } else { nodes.len() };
+        let needed =
+            if metadata.feature_level() >= INACTIVE_REPLICAS { nodes.len() / 2 + 1 } else { nodes.len() };
         nodes.len() == usize::from(spec.replicas)
             && staying.len() == nodes.len()
             && nodes.iter().filter(is_active).count() >= needed

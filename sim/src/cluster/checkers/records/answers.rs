@@ -50,9 +50,8 @@ impl Records {
         end: Offset,
         asked_in: Option<LeaderEpoch>,
     ) -> Verdict {
-        let (Some(epoch), Some(committed)) = (self.leads.get(&(node, id)), self.committed.get(&id)) else {
-            return Ok(());
-        };
+        let Some(epoch) = self.leads.get(&(node, id)) else { return Ok(()) };
+        let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = asked_in.as_ref().unwrap_or(epoch);
         match committed.batches.range(end..).find(|(_, (_, since))| since < epoch) {
             Some((first, _)) if !self.is_given_up(id) => violation(format!(
@@ -111,8 +110,8 @@ impl Records {
                 continue;
             }
             let is_held = self.end_if_written(id, &told, LeaderEpoch::new(u64::MAX)).is_some_and(|end| {
-                let lacks = |node: &NodeId| self.log(node.value(), id).filter(|log| log.end() < end);
-                record.in_sync.iter().chain(&record.eligible).find_map(lacks).is_none()
+                let lacks = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
+                !record.in_sync.iter().chain(&record.eligible).any(lacks)
             });
             if !is_held || who_commits(metadata, members, id, record).is_some() {
                 unproved.get_or_insert(violation.to_string());

@@ -33,8 +33,12 @@ impl Records {
                 continue;
             };
             let trimmed = self.deleted_before(*id);
-            let log = restored.logs.get(*id).filter(|log| log.start() <= trimmed && *end <= log.end());
-            let Some(log) = log.filter(|_| partition.holding(restored.node) == Holding::Complete) else {
+            let is_complete = partition.holding(restored.node) == Holding::Complete;
+            let log = restored
+                .logs
+                .get(*id)
+                .filter(|log| is_complete && log.start() <= trimmed && *end <= log.end());
+            let Some(log) = log else {
                 return violation(format!(
                     "lacks some of the records of {id} from offset {trimmed} to {end}"
                 ));

@@ -14,7 +14,9 @@ impl Records {
     pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
         let record = &replica.view().partition;
         let is_later = |epoch: &_| self.baselines.get(&id).is_none_or(|last| last < epoch);
-        if let Some(epoch) = replica.leads().filter(is_later).filter(|_| record.is_recovering) {
+        if let Some(epoch) = replica.leads().filter(is_later)
+            && record.is_recovering
+        {
             self.baselines.insert(id, epoch);
             self.rebase(node, id, replica);
         }
@@ -26,7 +28,7 @@ impl Records {
         follows
     }
 
-    /// Gives up the committed records that the winner of an unclean election lacks.
+    /// Discards the committed records that the winner of an unclean election lacks.
     fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
         let log = winner.log();
         let has = self.log(node, id).map(places);
@@ -39,7 +41,9 @@ impl Records {
             let is_kept = *first <= end
                 && after <= log.durable
                 && has.as_ref().and_then(|has| has.get(first)) == Some(place);
-            end = if is_kept { after } else { end };
+            if is_kept {
+                end = after;
+            }
             is_kept
         });
         committed.stamps.retain(|_, first| (log.start..end).contains(first));
@@ -67,7 +71,11 @@ impl Records {
     pub fn continues_alone(&mut self, node: u64, logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
             let log = logs.get(*id);
-            if !log.is_some_and(|log| committed.keep_what_is_in(log)) {
+            let is_complete = match log {
+                Some(log) => committed.keep_what_is_in(log),
+                None => false,
+            };
+            if !is_complete {
                 self.has_lost.insert(*id);
             }
             if log.is_none() {

@@ -56,7 +56,7 @@ struct Starts {
 /// The records of all partitions, as the checker knows them.
 #[derive(Default)]
 pub struct Records {
-    /// Whether producers may send the same value twice. Only the stamp of a batch then shows that it is a duplicate.
+    /// Whether producers may send the same value twice. Only the sequence number of a batch then shows that it is a duplicate.
     pub(super) has_equal_values: bool,
     /// Time in which a producer may repeat a batch.
     pub(super) retries_within: Duration,
@@ -174,7 +174,7 @@ pub enum ClientResponse {
         partition: PartitionId,
         /// That offset.
         end: Offset,
-        /// The epoch in which the node led when the question arrived, if it did and the question was part of an exchange.
+        /// The epoch in which the node led when the request arrived, if it did and the request was part of an exchange.
         asked_in: Option<LeaderEpoch>,
     },
     /// A record is committed.
@@ -375,7 +375,9 @@ impl Records {
             let reached = self.reached.entry((change.partition, node)).or_default();
             *reached = end.max(*reached);
         }
-        self.wrote_at.extend(self.now.map(|now| (node, now)));
+        if let Some(now) = self.now {
+            self.wrote_at.insert(node, now);
+        }
         verdict
     }
 
@@ -383,7 +385,9 @@ impl Records {
     fn keep_dropped(&mut self, node: u64, change: &Change) {
         let id = change.partition;
         let log = self.logs.get(&node).and_then(|logs| logs.get(change.partition));
-        if let (What::Trim(start), Some(log)) = (&change.what, log) {
+        if let What::Trim(start) = &change.what
+            && let Some(log) = log
+        {
             let dropped = log.batches().take_while(|batch| batch.end() <= *start).cloned();
             self.dropped.entry((node, id)).or_default().extend(dropped);
         }
@@ -430,9 +434,13 @@ impl Records {
                 Some(stamp) => self.sent.get(&(id, stamp.producer, stamp.sequence)),
                 None => self.sent_unstamped.get(&(id, batch.records.clone())),
             };
-            let sent = sent.filter(|_| self.completed_at == self.now);
-            let founded = sent.map_or(Some(now), |sent| Some(*sent).max(self.wrote_at.get(&node).copied()));
-            let founded = founded.filter(|_| !is_by_new_clock);
+            let founded = match sent {
+                _ if is_by_new_clock => None,
+                Some(sent) if self.completed_at == self.now => {
+                    Some(*sent).max(self.wrote_at.get(&node).copied())
+                }
+                Some(_) | None => Some(now),
+            };
             let noted = self.founded.entry((id, batch.first, batch.epoch)).or_insert(founded);
             if leads && is_by_new_clock {
                 // A follower that has later records may write the batch before its leader.
@@ -476,7 +484,9 @@ impl Records {
                 continue;
             }
             self.judge_leader(node, id, now.leads)?;
-            now.leads.map_or(Ok(()), |epoch| self.judge_retries(node, id, epoch, replicas))?;
+            if let Some(epoch) = now.leads {
+                self.judge_retries(node, id, epoch, replicas)?;
+            }
             let topic = metadata.topic(id.topic);
             if let Some(topic) = topic {
                 self.retained.knows(id.topic, topic.version, topic.spec.retention);
@@ -506,7 +516,8 @@ impl Records {
 
     /// Records the state of a replica. Returns whether it has to be checked.
     fn has_changed(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> bool {
-        if self.checked.insert((node, id), now) == Some(now) || self.is_given_up(id) {
+        let previous = self.checked.insert((node, id), now);
+        if previous == Some(now) || self.is_given_up(id) {
             return false;
         }
         let minimum = self.minimum.entry(id).or_insert(now.min_in_sync);
@@ -542,14 +553,18 @@ impl Records {
     /// of its leader.
     fn judge_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
         let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
-        let dropped = self.dropped.get(&(node, id)).filter(|_| leads).into_iter().flatten();
+        if !leads {
+            return Ok(());
+        }
+        let dropped = self.dropped.get(&(node, id)).into_iter().flatten();
         let deletable = self.deletable.get(&id).copied().unwrap_or_default();
         let dropped: Vec<&Entry<()>> = dropped.filter(|batch| deletable < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
         }
         let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
-        if let Some((now, sent)) = self.now.zip(dropped.iter().filter_map(|batch| sent(batch.stamp?)).max())
+        if let Some(now) = self.now
+            && let Some(sent) = dropped.iter().filter_map(|batch| sent(batch.stamp?)).max()
             && now < *sent + self.retries_within
         {
             return violation(format!(
@@ -557,10 +572,8 @@ impl Records {
             ));
         }
         let founded = |batch: &&Entry<()>| *self.founded.get(&(id, batch.first, batch.epoch))?;
-        let age = self
-            .now
-            .zip(dropped.iter().filter_map(founded).max())
-            .map(|(now, founded)| now.saturating_sub(founded));
+        let youngest = dropped.iter().filter_map(founded).max();
+        let age = self.now.zip(youngest).map(|(now, youngest)| now.saturating_sub(youngest));
         let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
         let left: u64 = log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
@@ -625,8 +638,12 @@ impl Records {
                             ));
                         }
                         committed.add(id, batch.first, place, epoch)?;
-                        let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN);
-                        committed.times.insert(batch.first, time.unwrap_or_default());
+                        let time = if batch.time == WallSeconds::UNKNOWN {
+                            WallSeconds::default()
+                        } else {
+                            batch.time
+                        };
+                        committed.times.insert(batch.first, time);
                         let written = self.written.get(&(id, batch.first, batch.epoch));
                         if !self.has_equal_values {
                             let is_ordered =
@@ -708,7 +725,10 @@ impl Records {
         members: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| !self.may_have_lost(id))?;
+        let leader = who_commits(metadata, members, id, metadata.partition(id)?);
+        if leader.is_none() || self.may_have_lost(id) {
+            return None;
+        }
         Some(self.deleted_before(id)..self.committed.get(&id)?.end)
     }
 
@@ -719,8 +739,10 @@ impl Records {
         members: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Vec<(Offset, Bytes)>> {
-        let leader =
-            who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| self.may_have_lost(id))?;
+        let leader = who_commits(metadata, members, id, metadata.partition(id)?)?;
+        if !self.may_have_lost(id) {
+            return None;
+        }
         let log = self.log(leader.value(), id)?;
         let start = self.deleted_before(id);
         let values = |batch: &Entry<()>| {
@@ -777,8 +799,13 @@ impl Committed {
             if let Some(before) = self.values.insert(value.clone(), offset) {
                 return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
             }
-            if let Some((producer, number)) = origin_of(&value).filter(|_| is_ordered)
-                && let Some(later) = self.numbers.insert(producer, number).filter(|last| number < *last)
+            if !is_ordered {
+                continue;
+            }
+            let Some((producer, number)) = origin_of(&value) else { continue };
+            let previous = self.numbers.insert(producer, number);
+            if let Some(later) = previous
+                && number < later
             {
                 return violation(format!(
                     "record {number} of producer {producer} follows its record {later} in {id}"
@@ -799,7 +826,7 @@ fn who_commits(
     let minimum = record.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
     let is_there = |node: &NodeId| members.contains(&node.value());
     let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_there);
-    record.leader.filter(is_there).filter(|_| are_enough)
+    if are_enough { record.leader.filter(is_there) } else { None }
 }
 
 fn places(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {

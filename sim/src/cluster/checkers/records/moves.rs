@@ -18,12 +18,17 @@ impl Records {
                 continue;
             }
             for node in record.in_sync.iter().chain(&record.eligible) {
-                let logs =
-                    self.logs.get(&node.value()).filter(|_| !self.ever_lost.contains(&(*id, node.value())));
-                let Some(logs) = logs else { continue };
+                if self.ever_lost.contains(&(*id, node.value())) {
+                    continue;
+                }
+                let Some(logs) = self.logs.get(&node.value()) else { continue };
                 let (start, end) = logs.get(*id).map(|log| (log.start(), log.end())).unwrap_or_default();
-                let lacks = (end < committed.end).then(|| format!("lacks records before {}", committed.end));
-                if let Some(what) = lacks.or_else(|| self.wrong_start(*id, start)) {
+                let problem = if end < committed.end {
+                    Some(format!("lacks records before {}", committed.end))
+                } else {
+                    self.wrong_start(*id, start)
+                };
+                if let Some(what) = problem {
                     return broken(
                         Rule::CompleteCopies,
                         format!("the log of {id} at node {node} {what}: {record:?}"),
@@ -39,23 +44,24 @@ impl Records {
     pub fn judge_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {
         let Some(own) = NodeId::new(node) else { return Ok(()) };
         for id in metadata.partitions_of(own) {
-            let (Some(record), Some(topic)) = (metadata.partition(id), metadata.topic(id.topic)) else {
-                continue;
-            };
+            let Some(record) = metadata.partition(id) else { continue };
+            let Some(topic) = metadata.topic(id.topic) else { continue };
             if let Some(moving) = &record.reassignment {
                 self.placed.entry((node, id)).or_default().clone_from(&moving.target);
                 continue;
             }
             let has_arrived = self.placed.remove(&(node, id)).is_some_and(|target| target == record.replicas);
-            let is_judged = has_arrived
-                && newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch)
-                && record.leader == Some(own)
-                // The winner of an unclean election may lead before the checker has seen that entry.
-                && !record.is_recovering
-                && !self.is_given_up(id)
-                && !self.has_lost.contains(&id)
-                && !self.lost.contains(&id);
-            let Some(committed) = self.committed.get(&id).filter(|_| is_judged) else { continue };
+            let is_current = || newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch);
+            if !has_arrived || !is_current() || record.leader != Some(own) {
+                continue;
+            }
+            let may_lack_copies =
+                self.is_given_up(id) || self.has_lost.contains(&id) || self.lost.contains(&id);
+            // The winner of an unclean election may lead before the checker has seen that entry.
+            if record.is_recovering || may_lack_copies {
+                continue;
+            }
+            let Some(committed) = self.committed.get(&id) else { continue };
             // Later leaders may have committed more, on replicas that this node does not know yet.
             let end = committed
                 .batches

@@ -18,9 +18,11 @@ impl Records {
         replicas: &Replicas,
     ) -> Verdict {
         let is_new = self.leads.get(&(node, id)) != Some(&epoch);
-        let Some((now, committed)) = self.now.zip(self.committed.get(&id)).filter(|_| is_new) else {
+        if !is_new {
             return Ok(());
-        };
+        }
+        let Some(now) = self.now else { return Ok(()) };
+        let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let may_be_retried = |stamp: &Stamp| {
             let sent = self.sent.get(&(id, stamp.producer, stamp.sequence));
             sent.is_some_and(|sent| now < *sent + self.retries_within)

@@ -7,7 +7,7 @@ use rivven_cluster::partition::replicas::Replicas;
 use super::{Records, Starts};
 
 impl Records {
-    /// Notes the starts of the replicas that lead, or have led until this step. They report a start before they have written it.
+    /// Records the starts of the replicas that lead, or have led until this step. They report a start before they have written it.
     pub fn note_starts(&mut self, node: u64, replicas: &Replicas) {
         for (id, replica) in replicas.iter().filter(|(_, replica)| replica.log().start > Offset::default()) {
             self.note_start(node, id, replica);
@@ -35,9 +35,10 @@ impl Records {
             None
         } else if start < acknowledged {
             Some(format!("starts at {start}, although the deletion before {acknowledged} is acknowledged"))
+        } else if ordered < start {
+            Some(format!("starts at {start}, although no leader has deleted beyond {ordered}"))
         } else {
-            (ordered < start)
-                .then(|| format!("starts at {start}, although no leader has deleted beyond {ordered}"))
+            None
         }
     }
 }

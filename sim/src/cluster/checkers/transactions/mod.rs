@@ -71,7 +71,8 @@ impl Transactions {
         let first = transaction.then.first().cloned();
         let answer = self.model.transact(applied, transaction);
         // A client may repeat a transaction that was refused.
-        if let Some(Operation::Put { key, value, .. }) = first.filter(|_| answer.is_ok())
+        if answer.is_ok()
+            && let Some(Operation::Put { key, value, .. }) = first
             && is_account(&key)
         {
             self.executions.entry(value).or_default().push(applied.at);

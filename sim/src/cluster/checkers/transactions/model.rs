@@ -90,7 +90,7 @@ impl Model {
         self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
     }
 
-    /// Checks that a range means a key. One that begins before the keys of the recipes does not mean them.
+    /// Checks that a range includes a key. One that begins before the system keys excludes them.
     pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
         let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
         range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
@@ -129,7 +129,9 @@ impl Model {
         for operation in operations {
             if let Operation::Put { key, is_held: true, .. } = operation {
                 let session = session.ok_or(Refusal::NoSession)?;
-                held += usize::from(self.entry(key).is_none_or(|entry| entry.session != Some(session)));
+                if self.entry(key).is_none_or(|entry| entry.session != Some(session)) {
+                    held += 1;
+                }
             } else if let Operation::Delete(range) = operation {
                 deleted += self.keys_in(range).count();
                 if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
@@ -168,10 +170,12 @@ impl Model {
         let modified = if has_indexes || self.first.is_some() { applied.at } else { LogIndex::default() };
         let before = self.entry(&key);
         // No write takes the key of a recipe from its session.
-        let owner = before
-            .and_then(|entry| entry.session)
-            .filter(|_| has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes()));
-        let session = owner.or(applied.session.filter(|_| is_held));
+        let keeps_owner = has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        let session = match before.and_then(|entry| entry.session) {
+            Some(owner) if keeps_owner => Some(owner),
+            _ if is_held => applied.session,
+            _ => None,
+        };
         let entry =
             Entry { value, created: before.map_or(modified, |entry| entry.created), modified, session };
         self.set(applied.at, key, Some(entry))
@@ -179,8 +183,10 @@ impl Model {
 
     fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
         let (before, version) = self.keys.remove(&key).unzip();
-        let version = version.filter(|_| self.level >= SYSTEM_KEYS).unwrap_or_default() + 1;
-        self.keys.extend(after.clone().map(|entry| (key.clone(), (entry, version))));
+        let previous_version = if self.level >= SYSTEM_KEYS { version.unwrap_or_default() } else { 0 };
+        if let Some(entry) = &after {
+            self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));
+        }
         self.changes.push(Change { at, key, before: before.clone(), after });
         before
     }

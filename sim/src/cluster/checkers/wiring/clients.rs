@@ -81,14 +81,15 @@ impl Checkers {
 
     /// Counts what only the end of a run judges, or leaves out.
     fn count_at_end(&mut self) {
-        match self.coordination.as_ref().map(Coordination::judged) {
-            Some(Some(counts)) => {
-                for (rule, cases) in counts {
-                    self.count_all(rule, cases);
+        if let Some(coordination) = &self.coordination {
+            match coordination.judged() {
+                Some(counts) => {
+                    for (rule, cases) in counts {
+                        self.count_all(rule, cases);
+                    }
                 }
+                None => self.exempt(Exemption::IncompleteLog),
             }
-            Some(None) => self.exempt(Exemption::IncompleteLog),
-            None => {}
         }
         if self.access.is_blind {
             self.exempt(Exemption::IncompleteLog);

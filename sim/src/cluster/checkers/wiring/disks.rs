@@ -64,7 +64,7 @@ impl Checkers {
         self.suspects.insert(node);
     }
 
-    /// Records that the disk of `node` is short of room.
+    /// Records that the disk of `node` is short of space.
     pub(crate) fn lacks_room(&mut self, node: u64) {
         self.controller.unsuitable.insert(node);
     }
@@ -76,7 +76,7 @@ impl Checkers {
 
     /// Records damage that could be repaired and is still there, or that there is none. The run does not end before that.
     pub fn awaits_repair(&mut self, unrepaired: Option<String>) {
-        self.unrepaired = unrepaired.filter(|_| !self.ignored.contains(&Rule::Repair));
+        self.unrepaired = if self.ignored.contains(&Rule::Repair) { None } else { unrepaired };
     }
 
     /// Describes that damage.
@@ -112,7 +112,7 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
-        if self.latest_leader.1 == node {
+        if self.latest_leader.node == node {
             self.cluster_time.forget_after(durable.hard_state.term);
         }
         self.conservation.started(node);
@@ -127,7 +127,7 @@ impl Checkers {
         self.read_indexes.started(node);
         self.readiness.started(node);
         let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);
-        if let Some(damage) = durable.logs.damage().filter(|_| is_sound) {
+        if is_sound && let Some(damage) = durable.logs.damage() {
             self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
         }
         self.copies.written(&durable.entries);
@@ -135,7 +135,7 @@ impl Checkers {
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
         let kept = self.promises.started(node, durable);
         let verdict = self.stored.started(node, durable, kept.is_ok());
-        self.count_all(Rule::Stored, u64::from(durable.snapshot.is_some()));
+        self.count_if(Rule::Stored, durable.snapshot.is_some());
         match kept {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             Err(_) if self.suspects.contains(&node) && !is_forgotten => {

@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::StateMachine;
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::state_machine_safety::Describe;
-use crate::cluster::checkers::{Checkers, Exemption, resources};
+use crate::cluster::checkers::{Checkers, Exemption, InjectedDivergence, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -42,14 +42,16 @@ impl Checkers {
 
     /// Checks the ended sessions that the state machine of `node` has learned of.
     pub fn sessions_ended(&mut self, node: u64, ended: &[SessionEnd]) {
-        if let Some(coordination) = self.coordination.as_mut().filter(|_| !self.clusters.is_elsewhere(node)) {
+        if !self.clusters.is_elsewhere(node)
+            && let Some(coordination) = &mut self.coordination
+        {
             for end in ended.iter() {
                 coordination.session_ended(*end);
             }
         }
     }
 
-    /// Checks whether the command that makes state machines fail has stood at an index.
+    /// Checks whether the command that makes state machines fail was appended at an index.
     pub fn is_poison(&self, index: LogIndex) -> bool {
         self.poisoned.contains(&index)
     }
@@ -57,11 +59,10 @@ impl Checkers {
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
     pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
         let is_checked = self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(4);
-        let Some((cluster, state)) =
-            is_checked.then(|| ClusterState::restore(&snapshot.state).ok()).flatten()
-        else {
+        if !is_checked {
             return;
-        };
+        }
+        let Ok((cluster, state)) = ClusterState::restore(&snapshot.state) else { return };
         if self.features.is_current(node) && cluster.snapshot(state) != snapshot.state {
             self.broken(
                 Rule::Stored,
@@ -92,13 +93,13 @@ impl Checkers {
 
     /// Records that the state machine of a node begins to return wrong results.
     pub fn expect_divergence(&mut self) {
-        self.has_reported_divergence = Some(false);
+        self.divergence = InjectedDivergence::Unreported;
     }
 
     /// Checks that some node has reported the wrong results of `node`.
     pub fn has_diverged(&mut self, node: u64) {
         self.count(Rule::Divergence);
-        if self.has_reported_divergence == Some(false) {
+        if self.divergence == InjectedDivergence::Unreported {
             self.broken(
                 Rule::Divergence,
                 format!("node {node} has returned wrong results for seconds, and no node reports it"),
@@ -130,14 +131,16 @@ impl Checkers {
 
     /// Records the rows of a survivor whose log does not lead to them. [`continues_alone`](Self::continues_alone) follows.
     pub(crate) fn adopts_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
-        let (Some(rows), Some(until)) = (rows, durable.continues_at()) else { return };
+        let Some(rows) = rows else { return };
+        let Some(until) = durable.continues_at() else { return };
         self.databases.adopt(app, &rows, until);
         self.commands.adopts_rows(rows.index, until);
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.
     pub(crate) fn measure_journal<M: StateMachine>(&mut self, node: u64, machine: &Node<M>) {
-        if let Some(stored) = machine.state_machine().stored().filter(|_| !machine.lacks_state())
+        if let Some(stored) = machine.state_machine().stored()
+            && !machine.lacks_state()
             && let Some(excess) = stored.excess_journal_bytes()
         {
             let verdict = resources::judge_journal(node, excess, machine.health().state_bytes_sent);
@@ -147,7 +150,7 @@ impl Checkers {
 
     /// Checks what a node has found in its database when it started.
     pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
-        if self.has_reported_divergence.is_some() {
+        if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
         } else if !self.has_forgiven && !self.clusters.is_elsewhere(node) {
             let verdict = self.databases.check(app, node, found);

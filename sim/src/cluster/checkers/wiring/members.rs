@@ -51,11 +51,13 @@ impl Checkers {
     pub fn splits(&mut self, until: Duration) {
         let is_checked = !self.ignored.contains(&Rule::OneCluster);
         self.forgive(Exemption::SplitBrain);
-        self.ignored.retain(|rule| *rule != Rule::OneCluster || !is_checked);
+        if is_checked {
+            self.ignored.remove(&Rule::OneCluster);
+        }
         self.clusters.excuse(until);
     }
 
-    /// Checks that a founder with a new disk has not bootstrapped again, even if no client has written to it yet.
+    /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn founder_was_reachable(&mut self, node: u64) {
         if self.clusters.is_elsewhere(node) {
             self.broken(
@@ -83,7 +85,7 @@ impl Checkers {
         self.exempt(Exemption::LostWrites);
         self.count(Rule::Survivor);
         self.health.members_changed = self.now;
-        self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
+        self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.term));
         self.controller = Controller::default();
         let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
         self.commands.continues_alone(shared, self.last);
@@ -130,7 +132,7 @@ impl Checkers {
     }
 
     /// Records that `node` halts or refuses to start because its program does not support the rules in force. Only a program
-    /// that was taken back may do so.
+    /// that was rolled back may do so.
     pub fn lacks_rules(&mut self, node: u64, went_back: bool, error: &str) {
         if !went_back {
             self.broken(

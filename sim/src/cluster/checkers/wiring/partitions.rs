@@ -19,10 +19,12 @@ impl Checkers {
         self.note(verdict);
         let (verdict, is_new) = self.metadata.settled(node, metadata);
         self.note(verdict);
-        self.count_all(Rule::Metadata, is_new.into());
-        if is_new && !self.ignored.contains(&Rule::Records) {
-            let newest = newest_metadata(&self.copies, &self.metadata);
-            self.note(newest.map_or(Ok(()), |newest| self.records.judge_candidates(newest)));
+        self.count_if(Rule::Metadata, is_new);
+        if is_new
+            && !self.ignored.contains(&Rule::Records)
+            && let Some(newest) = newest_metadata(&self.copies, &self.metadata)
+        {
+            self.note(self.records.judge_candidates(newest));
         }
         is_new
     }
@@ -82,7 +84,9 @@ impl Checkers {
 
     /// Checks the replicas of `node`, if it has any.
     pub fn replicates(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
-        if let Some(replicas) = replicas.filter(|_| !self.clusters.is_elsewhere(node)) {
+        if !self.clusters.is_elsewhere(node)
+            && let Some(replicas) = replicas
+        {
             let verdict = self.records.settled(node, replicas, metadata);
             self.note(verdict);
             let newest = newest_metadata(&self.copies, &self.metadata).unwrap_or(metadata);
@@ -91,9 +95,11 @@ impl Checkers {
         }
     }
 
-    /// Notes the deletions of `node`, in a step after which its replicas are not checked.
+    /// Records the deletions of `node`, in a step after which its replicas are not checked.
     pub fn deletes(&mut self, node: u64, replicas: Option<&Replicas>) {
-        if let Some(replicas) = replicas.filter(|_| !self.clusters.is_elsewhere(node)) {
+        if !self.clusters.is_elsewhere(node)
+            && let Some(replicas) = replicas
+        {
             self.records.note_starts(node, replicas);
         }
     }

@@ -2,19 +2,20 @@
 
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::partition::metadata::Delta;
-use rivven_cluster::raft::{Content, Entry, Indexes, Role, SoftState};
+use rivven_cluster::raft::{Content, Entry, Indexes, Position, Role, SoftState};
 use rivven_cluster::swim::Swim;
 
-use crate::cluster::checkers::{Checkers, Exemption, read_leases, resources};
+use crate::cluster::checkers::{Checkers, Exemption, Leadership, read_leases, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Records the Raft state of `node` after each of its steps.
     pub fn stepped(&mut self, node: u64, standing: Option<SoftState>, indexes: Option<Indexes>) {
-        let Some((standing, indexes)) = standing.zip(indexes).filter(|_| !self.clusters.is_elsewhere(node))
-        else {
+        if self.clusters.is_elsewhere(node) {
             return;
-        };
+        }
+        let Some(standing) = standing else { return };
+        let Some(indexes) = indexes else { return };
         self.count(Rule::Invariant);
         self.health.stepped(node, self.now);
         self.last = self.last.max(indexes.last);
@@ -23,8 +24,8 @@ impl Checkers {
             self.readiness.committed(indexes.commit, self.now);
         }
         if standing.role == Role::Leader {
-            self.latest_leader = self.latest_leader.max((standing.term, node));
-            if self.latest_leader.1 != node {
+            self.latest_leader = self.latest_leader.max(Leadership { term: standing.term, node });
+            if self.latest_leader.node != node {
                 self.readiness.misled(node, self.now);
             }
             self.health.is_in_touch(node, self.now);
@@ -45,7 +46,8 @@ impl Checkers {
             self.broken(Rule::StateMachineSafety, what);
         }
         self.judge(Rule::Resources, resources::judge_outputs(node, outputs));
-        let (Some(standing), Some(indexes)) = (standing, indexes) else { return };
+        let Some(standing) = standing else { return };
+        let Some(indexes) = indexes else { return };
         if self.clusters.is_elsewhere(node) {
             return;
         }
@@ -57,51 +59,56 @@ impl Checkers {
         self.note(verdict);
         self.access.settled(node, indexes.commit, indexes.applied);
         for at in self.committed.take_news() {
-            self.count(Rule::Committed);
-            if matches!(self.copies.content(at), Some(Content::Change(_))) {
-                self.health.members_changed = self.now;
-            }
-            if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
-                self.service.old_session_refused = Some(self.now);
-            }
-            let verdict = self.access.committed(at.index, self.copies.content(at));
-            self.note(verdict);
-            if let Some(coordination) = &mut self.coordination {
-                let content = self.copies.content(at);
-                let level = self.copies.feature_level();
-                coordination.committed(at.index, content, level);
-            }
-            let verdict =
-                self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
-            let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since, self.now);
-            self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);
-            self.note(self.features.committed(
-                self.copies.content(at),
-                (self.copies.feature_level(), self.copies.version()),
-                self.now,
-            ));
-            self.compaction.committed(at.index, self.copies.content(at));
-            let content = self.copies.content(at).cloned();
-            let verdict = self.copies.committed(at);
-            self.note(verdict);
-            if let Some(content) = content {
-                self.advance_model(Entry { at, content });
-            }
-            if let Some((ordered, state)) = self.copies.take_ordered() {
-                self.records.ordered(&ordered.deltas);
-                let members = self.committed.members();
-                self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
-                self.controller.suspended = members.suspended().keys().copied().collect();
-                let verdict = self.controller.ordered(&ordered, state);
-                self.judge(Rule::Efficiency, verdict);
-                self.placed(&ordered.deltas);
-            }
-            if let Some(metadata) = self.copies.metadata() {
-                self.health.note_factors(metadata, self.now);
-            }
-            let verdict = self.procedures.judge_members(self.committed.members(), self.now);
-            self.note(verdict);
+            self.on_commit(at);
         }
+    }
+
+    /// Passes an entry to the checkers when the first node has committed it.
+    fn on_commit(&mut self, at: Position) {
+        self.count(Rule::Committed);
+        if matches!(self.copies.content(at), Some(Content::Change(_))) {
+            self.health.members_changed = self.now;
+        }
+        if self.access.refuses_old_session(at.index, self.copies.content(at), self.feature_level()) {
+            self.service.old_session_refused = Some(self.now);
+        }
+        let verdict = self.access.committed(at.index, self.copies.content(at));
+        self.note(verdict);
+        if let Some(coordination) = &mut self.coordination {
+            let content = self.copies.content(at);
+            let level = self.copies.feature_level();
+            coordination.committed(at.index, content, level);
+        }
+        let verdict = self.cluster_time.committed(at, self.copies.content(at), self.copies.feature_level());
+        let is_distorted = self.clocks.distort(self.now - self.cluster_time.measured_since, self.now);
+        self.note_unless(is_distorted, Exemption::UnevenClocks, verdict);
+        self.note(self.features.committed(
+            self.copies.content(at),
+            self.copies.feature_level(),
+            self.copies.version(),
+            self.now,
+        ));
+        self.compaction.committed(at.index, self.copies.content(at));
+        let content = self.copies.content(at).cloned();
+        let verdict = self.copies.committed(at);
+        self.note(verdict);
+        if let Some(content) = content {
+            self.advance_model(Entry { at, content });
+        }
+        if let Some((ordered, state)) = self.copies.take_ordered() {
+            self.records.ordered(&ordered.deltas);
+            let members = self.committed.members();
+            self.controller.unsuitable.extend(members.removed().iter().map(|node| node.value()));
+            self.controller.suspended = members.suspended().keys().copied().collect();
+            let verdict = self.controller.ordered(&ordered, state);
+            self.judge(Rule::Efficiency, verdict);
+            self.placed(&ordered.deltas);
+        }
+        if let Some(metadata) = self.copies.metadata() {
+            self.health.note_factors(metadata, self.now);
+        }
+        let verdict = self.procedures.judge_members(self.committed.members(), self.now);
+        self.note(verdict);
     }
 
     /// Records committed changes of the metadata.
@@ -110,10 +117,7 @@ impl Checkers {
             self.health.placed = self.now;
             self.service.placed(self.copies.metadata(), self.now);
         }
-        self.count_all(
-            Rule::CompleteCopies,
-            deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))).into(),
-        );
+        self.count_if(Rule::CompleteCopies, deltas.iter().any(|delta| matches!(delta, Delta::Partition(_))));
     }
 
     /// Checks the work of one step of `node`.

@@ -10,7 +10,7 @@ use rivven_cluster::session::command_in;
 
 use crate::cluster::app::ledger;
 use crate::cluster::checkers::exemptions::Exemption;
-use crate::cluster::checkers::{Checkers, leader_completeness, resources};
+use crate::cluster::checkers::{Checkers, InjectedDivergence, leader_completeness, resources};
 use crate::kit::rule::Rule;
 
 impl Checkers {
@@ -57,7 +57,7 @@ impl Checkers {
         if self.features.supports(node, ACCESS_CONTROL) {
             self.access.input(node, input);
             let is_named = input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
-            self.count_all(Rule::Access, is_named.into());
+            self.count_if(Rule::Access, is_named);
         }
         self.steps.input(node, input);
         self.compaction.input(node, input, self.now);
@@ -110,7 +110,7 @@ impl Checkers {
             self.cluster_time.hears(node, message, self.now);
         } else if matches!(message, Message::ReadIndexAt { index: Some(_), .. })
             && message.is_probe()
-            && from != self.latest_leader.1
+            && from != self.latest_leader.node
         {
             self.readiness.misled(node, self.now);
         }
@@ -122,8 +122,8 @@ impl Checkers {
             self.clusters.write(node, batch);
         }
         if let Output::Reply { reply, .. } = output {
-            self.count_all(Rule::OneCluster, matches!(reply, Reply::Done { .. }).into());
-            self.count_all(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }).into());
+            self.count_if(Rule::OneCluster, matches!(reply, Reply::Done { .. }));
+            self.count_if(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }));
             let verdict = self.clusters.answers(node, reply, self.now);
             self.note(verdict);
         }
@@ -164,10 +164,7 @@ impl Checkers {
 
     /// Checks a batch that `node` hands to its disk.
     fn begins_write(&mut self, node: u64, batch: &WriteBatch) {
-        self.count_all(
-            Rule::LeaderAppendOnly,
-            (self.latest_leader.1 == node && !batch.entries.is_empty()).into(),
-        );
+        self.count_if(Rule::LeaderAppendOnly, self.latest_leader.node == node && !batch.entries.is_empty());
         let verdict = self.append_only.write(node, batch, &self.logs);
         self.note(verdict);
         self.note(resources::judge_batch(node, batch));
@@ -206,7 +203,7 @@ impl Checkers {
                 self.broken(Rule::OneCluster, format!("node {node} of the latest generation stops: {stop}"));
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.outdated(node),
-            Event::Halted { .. } if self.latest_leader.1 == node => self.leader_halts(node),
+            Event::Halted { .. } if self.latest_leader.node == node => self.leader_halts(node),
             Event::Formed { .. } | Event::TakenIn => {
                 self.count(Rule::Formation);
                 self.features.joined(node);
@@ -215,9 +212,13 @@ impl Checkers {
                 let what = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.broken(Rule::Alarm, what);
             }
-            Event::Diverged(difference) => match &mut self.has_reported_divergence {
-                Some(has_reported) => *has_reported = true,
-                None => self.difference = Some(format!("node {node} reports: {difference}")),
+            Event::Diverged(difference) => match self.divergence {
+                InjectedDivergence::Unreported | InjectedDivergence::Reported => {
+                    self.divergence = InjectedDivergence::Reported
+                }
+                InjectedDivergence::None => {
+                    self.difference = Some(format!("node {node} reports: {difference}"))
+                }
             },
             Event::QueryPanicked { reason } if reason == ledger::DEFECT => {}
             Event::StateUnreadable { .. } if self.expects_unreadable_state => {}

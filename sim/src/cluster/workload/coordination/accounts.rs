@@ -22,7 +22,8 @@ use crate::cluster::workload::stage::{Actor, draw_lifetime};
 use crate::cluster::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
-const AROUND_RECIPES: (&str, &str) = ("p", "s");
+const BEFORE_RECIPES: &str = "p";
+const AFTER_RECIPES: &str = "s";
 
 struct Accountant<'a> {
     actor: &'a Actor,
@@ -70,8 +71,9 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
-                let done = tokio::join!(biased; transact(value()), transact(value()), transact(value()));
-                for result in [done.0, done.1, done.2] {
+                let (first, second, third) =
+                    tokio::join!(biased; transact(value()), transact(value()), transact(value()));
+                for result in [first, second, third] {
                     match result {
                         Ok(Some(page)) => {
                             accountant.has_transacted = true;
@@ -110,7 +112,7 @@ impl Accountant<'_> {
         };
         let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held };
         let change = match actor.below(12) {
-            0 if self.spares_recipes => Operation::Delete(Range::between(AROUND_RECIPES.0, AROUND_RECIPES.1)),
+            0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
             1 => Operation::Delete(keys.accounts()),
             2 | 3 => Operation::delete(to),
             _ => put(to),
@@ -186,7 +188,8 @@ impl Accountant<'_> {
     async fn scan(&mut self) {
         let actor = self.actor;
         let meanwhile = actor.meanwhile();
-        let at = Some(self.known_at).filter(|at| *at > LogIndex::default() && actor.one_in(3));
+        let reads_past = self.known_at > LogIndex::default() && actor.one_in(3);
+        let at = reads_past.then_some(self.known_at);
         let limit = if actor.one_in(3) { 2 } else { 100 };
         let Ok(page) =
             actor.call(self.keys.client.scan(Scan { range: self.keys.accounts(), limit, at })).await

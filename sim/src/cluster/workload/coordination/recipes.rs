@@ -53,8 +53,10 @@ pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes
     if actor.one_in(4) {
         actor.demand(lease.set_description(format!("program {name:x}"))).await;
     }
-    let [first, second] =
-        [0, 1].map(|half| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") });
+    let participant =
+        |half: u8| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") };
+    let first = participant(0);
+    let second = participant(1);
     tokio::join!(biased; first.run(recipes), second.run(recipes));
     if actor.one_in(2) {
         actor.demand(lease.end()).await;
@@ -64,17 +66,20 @@ pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes
 impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
         let actor = self.actor;
-        let mut barrier = 0;
+        let mut barrier = 0_u64;
         while actor.works_on(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
-            let (queue, turn) = match recipes[usize::from(actor.one_in(3))] {
+            let recipe = if actor.one_in(3) { recipes[1] } else { recipes[0] };
+            let (queue, turn) = match recipe {
                 Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
                 Recipe::Lock => (Queue::Lock, Turn::First),
                 Recipe::Election => (Queue::Election, Turn::First),
                 Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMITS)),
                 Recipe::Service => (Queue::Service, Turn::Always),
                 Recipe::Barrier => {
-                    // The entries of a failed round may still be there, and would count in the next one.
-                    barrier += u64::from(self.meet(&format!("{}.{barrier}", self.name)).await.is_err());
+                    if self.meet(&format!("{}.{barrier}", self.name)).await.is_err() {
+                        // The entries of a failed round may still be there, and would count in the next one.
+                        barrier += 1;
+                    }
                     actor.pause(50, 600).await;
                     continue;
                 }
@@ -160,7 +165,9 @@ impl Participant<'_> {
                     .call(client.metadata())
                     .await
                     .is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
-                if let Some(key) = self.key_of(guard, queue).await.filter(|_| is_safe) {
+                if let Some(key) = self.key_of(guard, queue).await
+                    && is_safe
+                {
                     self.actor.demand(client.put(key, "overwritten")).await;
                 }
             }

@@ -176,7 +176,8 @@ impl Application for DefaultApp {
     }
 
     fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
-        let (Some(command), Ok(answer)) = (as_command(call), Answer::decode(answer)) else { return };
+        let Some(command) = as_command(call) else { return };
+        let Ok(answer) = Answer::decode(answer) else { return };
         let (key, seen) = match (command, answer) {
             (Command::Put { key, value } | Command::CompareAndSet { key, value, .. }, Answer::Stored) => {
                 (key, Some(value))

@@ -1,7 +1,7 @@
 //! The [ledger](crate::cluster::app::ledger) as a [`Database`], on redb.
 //!
 //! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of that one's
-//! snapshot, so that a transfer takes several pieces. The rows of the [hoarders](crate::cluster::workload) follow them.
+//! snapshot, so that a transfer takes several chunks. The rows of the [hoarders](crate::cluster::workload) follow them.
 
 use core::time::Duration;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -84,7 +84,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     }
 
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
-        let read = || Rows::<RELEASE>(self.database.begin_read()?, Arc::default()).ledger();
+        let read =
+            || Rows::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }.ledger();
         let ledger = self.ledger.take().map_or_else(read, Ok)?;
         Ok(self.ledger.insert(ledger))
     }
@@ -99,7 +100,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         self.changed = Some(context.version);
         let ledger = self.ledger()?;
         let result = change(ledger);
-        Ok(ledger.state().audit().map(|()| result)?)
+        ledger.state().audit()?;
+        Ok(result)
     }
 
     /// Writes the version and the state to the rows.
@@ -192,14 +194,16 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
         self.retention.commit(journal)?;
-        self.changed.take().map_or(Ok(()), |version| self.save(version))?;
+        if let Some(version) = self.changed.take() {
+            self.save(version)?;
+        }
         let mut transaction = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
         let mut records = transaction.open_table(JOURNAL)?;
         for (number, record) in journal {
-            drop(match record {
-                Some(record) => records.insert(number, &record[..]),
-                None => records.remove(number),
-            }?);
+            match record {
+                Some(record) => records.insert(number, &record[..])?,
+                None => records.remove(number)?,
+            };
         }
         drop(records);
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
@@ -211,19 +215,26 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
-        Ok(Box::new(Rows::<RELEASE>(self.database.begin_read()?, self.retention.open_view())))
+        Ok(Box::new(Rows::<RELEASE> {
+            transaction: self.database.begin_read()?,
+            age: self.retention.open_view(),
+        }))
     }
 }
 
 /// A read transaction.
-struct Rows<const RELEASE: u16>(ReadTransaction, Arc<ViewAge>);
+struct Rows<const RELEASE: u16> {
+    transaction: ReadTransaction,
+    age: Arc<ViewAge>,
+}
 
 impl<const RELEASE: u16> Rows<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
         let mut ledger = Typed::default();
         let mut state = Vec::new();
-        for row in self.0.open_table(ROWS)?.range(..HOARDED)? {
-            state.extend_from_slice(row?.1.value());
+        for row in self.transaction.open_table(ROWS)?.range(..HOARDED)? {
+            let (_, value) = row?;
+            state.extend_from_slice(value.value());
         }
         if let Some((version, state)) = state.split_first_chunk() {
             ledger.restore_as(u16::from_le_bytes(*version), state)?;
@@ -233,11 +244,11 @@ impl<const RELEASE: u16> Rows<RELEASE> {
 
     fn dump(&self) -> DatabaseResult<Vec<u8>> {
         let mut dump = Dump::default();
-        for row in self.0.open_table(ROWS)?.range::<&[u8]>(..)? {
+        for row in self.transaction.open_table(ROWS)?.range::<&[u8]>(..)? {
             let (key, value) = row?;
             dump.rows.push((Bytes::copy_from_slice(key.value()), Bytes::copy_from_slice(value.value())));
         }
-        for record in self.0.open_table(JOURNAL)?.range(0..)? {
+        for record in self.transaction.open_table(JOURNAL)?.range(0..)? {
             let (number, record) = record?;
             dump.journal.push((number.value(), Bytes::copy_from_slice(record.value())));
         }
@@ -251,10 +262,10 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
     }
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
-        let rows = self.0.open_table(ROWS)?;
+        let rows = self.transaction.open_table(ROWS)?;
         for row in rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))? {
             let (key, value) = row?;
-            self.1.note_read(key.value().len() + value.value().len());
+            self.age.note_read(key.value().len() + value.value().len());
             if !visit(key.value(), value.value()) {
                 break;
             }
@@ -267,13 +278,13 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
     }
 
     fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
-        self.1.note_read(buffer.len());
+        self.age.note_read(buffer.len());
         buffer.copy_from_slice(&self.dump()?[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }
 
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
-        let first = self.0.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
+        let first = self.transaction.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
         Ok(first.map(|(number, record)| (number.value(), record.value().to_vec())))
     }
 }

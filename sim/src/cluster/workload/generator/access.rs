@@ -38,13 +38,8 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
                 let meanwhile = actor.meanwhile();
                 let found = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
                 actor.claim(meanwhile, found, move |found, state| {
-                    Some(
-                        found.iter().map(|it| it.id).eq(state
-                            .sessions
-                            .as_ref()?
-                            .contains_key(&id)
-                            .then_some(id)),
-                    )
+                    let expected = state.sessions.as_ref()?.contains_key(&id).then_some(id);
+                    Some(found.iter().map(|session| session.id).eq(expected))
                 });
             }
             claim_sessions(actor, began, &sessions);

@@ -95,7 +95,10 @@ impl Caller {
     /// Returns the result of a call that must fail without an operator certificate, and is permitted with one.
     #[track_caller]
     pub(super) fn privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
-        if let Some(error) = result.as_ref().err().map(E::to_string).filter(|_| self.is_operator) {
+        if self.is_operator
+            && let Err(error) = &result
+        {
+            let error = error.to_string();
             self.actor.require(!error.contains(&node::Rejection::Forbidden.to_string()), &error);
         }
         let value = result.ok()?;

@@ -109,10 +109,12 @@ impl CheckedConsumer {
         position: &RecordPosition,
     ) {
         let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), position.offset()));
-        let read = match has_fencing(actor, manager) {
-            true => position.offset(),
-            false if seen_at.elapsed() > actor.shape().retries_within() => old.min(position.offset()),
-            false => return,
+        let read = if has_fencing(actor, manager) {
+            position.offset()
+        } else if seen_at.elapsed() > actor.shape().retries_within() {
+            old.min(position.offset())
+        } else {
+            return;
         };
         self.seen = None;
         let before = if actor.one_in(2) { read } else { Offset::new(actor.below(read.value() + 1)) };
@@ -142,23 +144,20 @@ impl CheckedConsumer {
 
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
     async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
-        if let Some((partition, offset, time)) =
-            self.sample.filter(|_| has_fencing(actor, manager) && actor.one_in(2))
+        if let Some((partition, offset, time)) = self.sample
+            && has_fencing(actor, manager)
+            && actor.one_in(2)
         {
             let needs = self.needs.clone();
-            let found = match actor.one_in(2) {
-                true => {
-                    actor
-                        .call_with(
-                            needs,
-                            self.consumer.offset_at_time(UNIX_EPOCH + Duration::from_secs(time.unix())),
-                        )
-                        .await
-                }
-                false => actor.call_with(needs, self.consumer.offset_at(time)).await,
+            let found = if actor.one_in(2) {
+                let system_time = UNIX_EPOCH + Duration::from_secs(time.unix());
+                actor.call_with(needs, self.consumer.offset_at_time(system_time)).await
+            } else {
+                actor.call_with(needs, self.consumer.offset_at(time)).await
             };
-            if let Some(found) =
-                found.ok().filter(|found| offset < *found && self.consumer.partition() == Some(partition))
+            if let Ok(found) = found
+                && offset < found
+                && self.consumer.partition() == Some(partition)
             {
                 actor.tell(ClientResponse::Skipped { partition, offset, time, found });
             }
@@ -167,11 +166,15 @@ impl CheckedConsumer {
         let old = Offset::new(actor.below(end.value() + 1));
         let mut wanted = None;
         let found = self.consumer.find_offset(|batch| {
-            wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
+            if (batch.first..batch.end()).contains(&old) {
+                wanted.get_or_insert(batch.first);
+            }
             old < batch.end()
         });
         let Ok(found) = actor.call_with(self.needs.clone(), found).await else { return };
-        if let Some(partition) = self.consumer.partition().filter(|_| old < found) {
+        if let Some(partition) = self.consumer.partition()
+            && old < found
+        {
             // Only the start of the log takes a search beyond its record.
             actor.tell(ClientResponse::Trimmed { partition, start: found });
         }
@@ -184,30 +187,37 @@ impl CheckedConsumer {
     /// Checks that the call which has just succeeded was about the topic of the consumer's position.
     fn check_topic(&self, actor: &Actor) {
         let own = self.consumer.position().map(RecordPosition::partition);
-        if let Some((own, asked)) = own.zip(self.consumer.partition()).filter(|(own, asked)| own != asked) {
+        if let Some(own) = own
+            && let Some(asked) = self.consumer.partition()
+            && own != asked
+        {
             let what = format!("a consumer with a position in {own} has used the log of {asked}");
             actor.violate(Rule::Records, what);
         }
     }
 
     async fn read(&mut self, actor: &Actor) {
-        let read = match actor.one_in(10) {
-            true => actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await,
-            false => {
-                actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await
-            }
+        let read = if actor.one_in(10) {
+            actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await
+        } else {
+            actor.call_with(self.needs.clone(), self.consumer.next_within(actor.millis(0, 200))).await
         };
         let Some(partition) = self.consumer.partition() else { return };
         match read {
             Ok(records) => {
-                if let Some((first, due)) =
-                    records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
+                if let Some(first) = records.first()
+                    && let Some(due) = self.due
+                    && first.offset != due
                 {
                     let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
                     actor.violate(Rule::Records, what);
                 }
-                self.due = records.last().map(|last| last.offset.next()).or(self.due);
-                if let Some(first) = records.first().filter(|_| self.sample.is_none() || actor.one_in(4)) {
+                if let Some(last) = records.last() {
+                    self.due = Some(last.offset.next());
+                }
+                if let Some(first) = records.first()
+                    && (self.sample.is_none() || actor.one_in(4))
+                {
                     self.sample = Some((partition, first.offset, first.time));
                 }
                 report_records(actor, partition, &records);

@@ -99,14 +99,10 @@ async fn visit(actor: &Actor, manager: Arc<PartitionManager>) -> Made {
     };
     let mut options = GroupOptions::from(settings.clone());
     options.stops_at_deletion = true;
-    let mut member = match actor.one_in(3) {
-        true => actor
-            .call_with(topic(), GroupConsumer::join_with(manager, OWN, FIRST_TOPIC, options))
-            .await
-            .ok()?,
-        false => {
-            actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?
-        }
+    let mut member = if actor.one_in(3) {
+        actor.call_with(topic(), GroupConsumer::join_with(manager, OWN, FIRST_TOPIC, options)).await.ok()?
+    } else {
+        actor.call_with(topic(), GroupConsumer::join(manager, OWN, FIRST_TOPIC, settings)).await.ok()?
     };
     let mut events = GroupConsumer::subscribe(&member);
     let batch = timeout(actor.millis(50, 1000), actor.call_with(topic(), GroupConsumer::next(&mut member)))
@@ -148,6 +144,9 @@ fn positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPo
     let entries = state.entries(&keys.positions())?;
     entries
         .iter()
-        .map(|(key, entry)| Some((GroupKeys::parse(key)?.2, keys.decode_position(&entry.value).ok()?)))
+        .map(|(key, entry)| {
+            let (_, _, number) = GroupKeys::parse(key)?;
+            Some((number, keys.decode_position(&entry.value).ok()?))
+        })
         .collect()
 }

@@ -30,9 +30,10 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             actor.claim(meanwhile, existed, move |_, state| state.has_value(&key, None));
         }
         5 | 6 => {
-            let answered = match actor.one_in(2) {
-                true => actor.call(Client::query(client, key.clone())).await.ok()?,
-                false => actor.call(client.watch_query(key.clone())).await.ok()?,
+            let answered = if actor.one_in(2) {
+                actor.call(Client::query(client, key.clone())).await.ok()?
+            } else {
+                actor.call(client.watch_query(key.clone())).await.ok()?
             };
             actor.claim(meanwhile, answered, move |answered, state| {
                 let Ok(Answer::Value(value)) = Answer::decode(&answered.answer) else { return Some(false) };
@@ -63,8 +64,10 @@ async fn write(caller: &mut Caller, key: Bytes) -> Made {
         _ => {
             let session = caller.session().await?;
             let client = ClientSession::client(&session);
-            let expected =
-                actor.call(Client::get(client, key.clone())).await.ok()?.filter(|_| !actor.one_in(3));
+            let mut expected = actor.call(Client::get(client, key.clone())).await.ok()?;
+            if expected.is_some() && actor.one_in(3) {
+                expected = None;
+            }
             let written =
                 actor.call(client.compare_and_set(key.clone(), expected.clone(), value.clone())).await;
             if let Err(ClientError::Conflict(found)) = written.clone() {

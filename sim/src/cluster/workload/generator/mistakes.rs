@@ -138,7 +138,8 @@ fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 async fn oversize(actor: &Actor, client: &Client) -> Attempt {
     // A megabyte would block a slow link for seconds.
     let is_sent = actor.one_in(2) && actor.shape().link_kbits == 0;
-    let length = Limits::default().command_bytes_max * if is_sent { 1 } else { 8 } + 1;
+    let factor = if is_sent { 1 } else { 8 };
+    let length = Limits::default().command_bytes_max * factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
     Some((format!("a command of {length} bytes"), result.is_ok()))
 }

@@ -95,7 +95,7 @@ impl Role {
         subjects
     }
 
-    /// Returns the longest pause between two calls, in milliseconds.
+    /// Returns the longest delay between two calls, in milliseconds.
     fn pause_max(&self, caller: &Caller) -> u64 {
         match self {
             Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATORS,

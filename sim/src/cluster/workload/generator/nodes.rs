@@ -17,11 +17,12 @@ use crate::cluster::workload::stage::WorkloadEvent;
 
 pub(super) async fn call(caller: &Caller) -> Made {
     let Caller { actor, client, .. } = caller;
-    let members = match actor.one_in(3) {
-        true => actor.call(Client::members(client)).await.ok()?,
-        false => actor.call(client.members_of_any_node()).await.ok()?,
+    let members = if actor.one_in(3) {
+        actor.call(Client::members(client)).await.ok()?
+    } else {
+        actor.call(client.members_of_any_node()).await.ok()?
     };
-    // A learner may not have started yet, and on trial each call must succeed.
+    // A learner may not have started yet, and in a `Trial` each call must succeed.
     let is_asked = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
     let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_asked))?.clone();
     let matched = members.members.iter().filter_map(|member| member.matched).max();
@@ -76,7 +77,7 @@ async fn ask_node(caller: &Caller, node: NodeId, address: &PeerName) -> Made {
             }
         }
         4 => {
-            // A node without room, or without a readable state, never completes it.
+            // A node without free space, or without a readable state, never completes it.
             let taken =
                 timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address))).await;
             let taken = taken.inspect_err(|_| actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot)));

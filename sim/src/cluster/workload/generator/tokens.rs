@@ -45,7 +45,10 @@ pub(super) async fn call(caller: &mut Caller) -> Made {
             let id = actor.pick(&caller.tokens).map_or(UNKNOWN.to_owned(), |token| token.id());
             let expected = match actor.call(client.revoke_token(&id)).await {
                 Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
-                revoked => Some(caller.privileged(revoked).map(|()| true)?),
+                revoked => {
+                    caller.privileged(revoked)?;
+                    Some(true)
+                }
             };
             actor.claim(meanwhile, expected, move |expected, state| {
                 Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected)

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::reads::look_up;
 use crate::cluster::app::names::FIRST_TOPIC;
+use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::workload::generator::caller::{Caller, Made};
@@ -233,7 +234,7 @@ async fn change_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -
                 replicas < topic.spec.min_in_sync
             }
             Err(PartitionError::Refused(Refusal::FeatureLevelTooLow { .. })) => {
-                state.metadata.feature_level() < 7
+                state.metadata.feature_level() < FACTOR_CHANGES
             }
             Err(PartitionError::Assign(_)) => {
                 state.metadata.nodes().filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
@@ -288,7 +289,10 @@ async fn served(
     actor: &Actor,
     call: impl Future<Output = Result<(), PartitionError>>,
 ) -> Option<Result<(), PartitionError>> {
-    Some(actor.call(call).await).filter(|result| !matches!(result, Err(PartitionError::Client(_))))
+    match actor.call(call).await {
+        Err(PartitionError::Client(_)) => None,
+        result => Some(result),
+    }
 }
 
 /// Claims that no topic gets the retention by which a failed call is recognized.
@@ -305,8 +309,9 @@ fn claim_no_effect(caller: &mut Caller, error: ClientError, name: String, mark: 
 fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
     let mut active = state.metadata.nodes().filter(|(_, it)| it.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        return active
-            .all(|(other, it)| other != *node || (it.is_draining && state.metadata.feature_level() >= 7));
+        return active.all(|(other, it)| {
+            other != *node || (it.is_draining && state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS)
+        });
     }
     matches!(error, PartitionError::Assign(_))
         && active.filter(|(_, it)| !it.is_draining).count() < usize::from(replicas)
@@ -320,12 +325,17 @@ fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
     let are_up = active >= REPLICAS_MAX.min(to_usize(shape.founders()));
-    let large = || create_large(metadata, shape.partitions);
+
     actor.draw(|choices| match metadata.topic_named(FIRST_TOPIC) {
         None if are_up => create(metadata, FIRST_TOPIC.to_owned(), choices),
         None if choices.chance(4, 5) => None,
         None | Some(_) => {
-            shape.is_crowded().then(large).flatten().or_else(|| draw_command(metadata, choices))
+            if shape.is_crowded()
+                && let Some(command) = create_large(metadata, shape.partitions)
+            {
+                return Some(command);
+            }
+            draw_command(metadata, choices)
         }
     })
 }

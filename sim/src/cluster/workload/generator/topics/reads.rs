@@ -103,7 +103,8 @@ async fn follow(actor: &Actor, client: &Client) -> Made {
     let followed =
         timeout(actor.millis(50, 500), actor.call(client.watch_metadata(index))).await.ok()?.ok()??;
     for (at, command) in &followed.commands {
-        actor.require(index < *at && metadata.replay(*at, command).0.is_ok(), &followed);
+        let is_replayed = index < *at && matches!(metadata.replay(*at, command), (Ok(_), _));
+        actor.require(is_replayed, &followed);
     }
     claim_metadata(actor, When::At(followed.applied.max(index)), followed.applied, metadata);
     Some(())
@@ -143,18 +144,16 @@ fn inspect_copy(actor: &Actor, manager: &PartitionManager, copied: When) -> Made
     let owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
     let running = manager.progress().map(|(plan, _)| plan);
-    let more = Vec::from_iter(actor.one_in(2).then(|| PlanNode::new(node_id(9999))));
+    let more = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
     let changes = PartitionManager::plan(manager, more).map(|plan| plan.changes).unwrap_or_default();
     actor.claim(copied, owner, move |owner, state| {
         let active = active_nodes(state);
-        Some(
-            *state.metadata == metadata
-                && owner.as_ref().map_or(active.is_empty(), |owner| active.contains(owner))
-                && running.as_ref() == state.metadata.plan()
-                && changes
-                    .iter()
-                    .all(|it| it.from != it.to && state.metadata.partition(it.partition).is_some()),
-        )
+        let is_owner_active = owner.as_ref().map_or(active.is_empty(), |owner| active.contains(owner));
+        let are_changes_valid = changes
+            .iter()
+            .all(|change| change.from != change.to && state.metadata.partition(change.partition).is_some());
+        let is_same_state = *state.metadata == metadata && running.as_ref() == state.metadata.plan();
+        Some(is_same_state && is_owner_active && are_changes_valid)
     });
     Some(())
 }
