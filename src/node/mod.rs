@@ -112,16 +112,16 @@ pub(crate) use self::divergence::fingerprint::Fingerprint;
 pub use self::interface::input::NodeInput;
 pub use self::interface::job::NodeJob;
 pub use self::interface::machine::NodeMachine;
+pub use self::interface::maintenance::StoreMaintenance;
 pub use self::interface::memory::MemoryStorage;
 pub use self::interface::opaque::{OpaqueMessage, OpaqueReply, OpaqueRequest};
 pub use self::interface::output::NodeOutput;
 pub use self::interface::storage::{Owner, SnapshotSaver, Storage, StorageError};
 pub use self::interface::store_task::StoreTask;
-pub use self::interface::tidying::StoreMaintenance;
 pub use self::interface::timing::RequestTiming;
 #[cfg(feature = "driver-core")]
 pub(crate) use self::interface::{
-    job::JobWork, store_guard::StoreGuard, store_task::StoreOperation, tidying::IDLE_TIME,
+    job::JobWork, maintenance::IDLE_TIME, store_guard::StoreGuard, store_task::StoreOperation,
 };
 pub use self::parts::image::Image;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
@@ -186,7 +186,7 @@ struct CoreWith<T: ?Sized> {
 }
 
 impl<S> Node<S> {
-    fn of_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
+    fn from_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
         let host = Host::new(TypedSlot::new(state_machine));
         Node { core: CoreWith { cx, state, halted: None, first_election: None, host } }
     }
@@ -228,7 +228,7 @@ impl<S: StateMachine> Node<S> {
         now: Instant,
     ) -> Result<Node<S>, StartError> {
         let (cx, state) = route::start::parts(options.founding, config, seed, &durable, &state_machine, now)?;
-        let mut node = Node::of_parts(cx, state, state_machine);
+        let mut node = Node::from_parts(cx, state, state_machine);
         node.core_mut().recover(durable)?;
         node.core_mut().apply_options(options);
         Ok(node)
@@ -277,11 +277,11 @@ impl Core<'_> {
         if let Some(replicas) = &self.state.replica_host.replicas {
             replicas.assert_invariants();
         }
-        let under_way = self.state.proposals.under_way().saturating_sub(self.cx.access.under_way());
+        let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
         // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
         assert!(
-            under_way.saturating_sub(1) <= self.cx.config.limits.proposals_max,
-            "{under_way} proposals are under way"
+            in_flight.saturating_sub(1) <= self.cx.config.limits.proposals_max,
+            "{in_flight} proposals are under way"
         );
     }
 
@@ -303,7 +303,7 @@ impl Core<'_> {
         }
     }
 
-    fn note_time(&mut self, now: Instant) {
+    fn advance_clock(&mut self, now: Instant) {
         assert!(
             now >= self.cx.now,
             "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
@@ -329,15 +329,15 @@ impl Core<'_> {
 
     /// Handles one input.
     fn step(&mut self, now: Instant, incoming: Incoming) {
-        self.note_time(now);
+        self.advance_clock(now);
         if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::Stamp(_))) = incoming {
             return self.handle_local(input);
         }
         if self.halted.is_some() {
             if let Incoming::Request { id, .. } = incoming {
-                self.cx.refuse_request(id, Rejection::Halted);
+                self.cx.reject_request(id, Rejection::Halted);
             } else if let Incoming::Local(LocalInput::Store(result)) = incoming {
-                self.continue_last_write(&result);
+                self.continue_final_write(&result);
             }
             return;
         }
@@ -346,30 +346,32 @@ impl Core<'_> {
         if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }
-        let standing = self.cx.standing();
+        let soft_state = self.cx.soft_state();
         match incoming {
-            Incoming::Message { from, stamp, message } => self.handle_message(from, stamp, message),
+            Incoming::Message { from, stamp: lineage, message } => {
+                self.handle_message(from, lineage, message)
+            }
             Incoming::Request { id, from, request } => self.handle_request(id, from, request),
             Incoming::Local(input) => self.handle_local(input),
             Incoming::JobDone(result) => self.handle_job_result(result),
         }
-        self.route_standing(standing);
+        self.route_soft_state(soft_state);
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
     fn fire_timers(&mut self, now: Instant) {
-        self.note_time(now);
+        self.advance_clock(now);
         if self.halted.is_some() {
             return;
         }
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
-        let standing = self.cx.standing();
+        let soft_state = self.cx.soft_state();
         let may_lead = !self.cx.lacks_state && !self.state.leadership.defers_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
             raft.advance_clock(now, may_lead);
         }
-        self.route_standing(standing);
+        self.route_soft_state(soft_state);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_read_only_calls(false);
         self.send_disk_queries();
@@ -401,7 +403,7 @@ impl Core<'_> {
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() {
             self.repeat_released_queries();
-            self.answer_some();
+            self.answer_queued_reads();
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.driver.runs_executor {
             self.schedule_task();

@@ -107,7 +107,7 @@ pub(super) fn leader() -> Node<KeyValue> {
 
 /// Has node 2 vote for a node that has just started. The cluster does not count as new, so it keeps its feature level.
 pub(super) fn elected(mut node: Node<KeyValue>) -> Node<KeyValue> {
-    node.core.cx.founded = None;
+    node.core.cx.bootstrapped_at = None;
     settle(&mut node);
     while node.standing().unwrap().role == Role::Follower {
         node.handle_timeout(node.deadline().unwrap());
@@ -527,7 +527,7 @@ fn proposal_whose_entry_is_replaced_has_an_unknown_outcome() {
     let mut node = leader();
     let at = |term| raft::Position { index: LogIndex::new(9), term: Term::new(term) };
     for number in [2, 3] {
-        node.core.state.proposals.note_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
+        node.core.state.proposals.on_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
     }
     node.core.state.proposals.answer_proposal(&mut node.core.cx, at(4), Some(session::Applied::Expired));
     assert_eq!(replies(settle(&mut node)), [(2, Reply::Unknown), (3, Reply::Unknown)]);

@@ -52,7 +52,7 @@ struct Session {
     includes: LogIndex,
     /// The request for which a job is running.
     waiting: Option<RequestId>,
-    used: Instant,
+    last_used_at: Instant,
 }
 
 impl Exports {
@@ -64,7 +64,7 @@ impl Exports {
         request: ExportRequest,
     ) {
         if self.0.get(&key).is_some_and(|session| session.waiting.is_some()) {
-            return cx.refuse_request(id, Rejection::Busy);
+            return cx.reject_request(id, Rejection::Busy);
         }
         match (request, self.0.get_mut(&key)) {
             (ExportRequest::Begin { includes }, _) => self.begin(cx, id, key, includes),
@@ -82,18 +82,19 @@ impl Exports {
     }
 
     fn begin(&mut self, cx: &mut Context, id: RequestId, key: u64, includes: LogIndex) {
-        let has_room = |all: &Exports| all.0.len() < SESSIONS_MAX || all.0.contains_key(&key);
-        if let Some((_, idle)) =
-            self.oldest().filter(|(used, _)| !has_room(self) && *used + IDLE_MIN <= cx.now)
+        let has_capacity = |all: &Exports| all.0.len() < SESSIONS_MAX || all.0.contains_key(&key);
+        if let Some((_, idle)) = self
+            .oldest()
+            .filter(|(last_used_at, _)| !has_capacity(self) && *last_used_at + IDLE_MIN <= cx.now)
         {
             self.release(cx, idle);
         }
         let Some(snapshot) =
-            cx.snapshot.as_ref().map(|latest| latest.at).filter(|_| has_room(self) && !cx.lacks_state)
+            cx.snapshot.as_ref().map(|latest| latest.at).filter(|_| has_capacity(self) && !cx.lacks_state)
         else {
-            return cx.refuse_request(id, Rejection::Busy);
+            return cx.reject_request(id, Rejection::Busy);
         };
-        self.0.insert(key, Session { snapshot, includes, waiting: Some(id), used: cx.now });
+        self.0.insert(key, Session { snapshot, includes, waiting: Some(id), last_used_at: cx.now });
         let database = cx.jobs.database.clone();
         run(cx, key, move |export| export.open(database.as_ref(), snapshot.index));
     }
@@ -108,16 +109,16 @@ impl Exports {
     ) {
         let Some(session) = self.0.get_mut(&key).filter(|_| result != ExportResult::Dropped) else { return };
         let Some(id) = session.waiting.take() else { return };
-        session.used = cx.now;
+        session.last_used_at = cx.now;
         match result {
             ExportResult::Opened => match pin(cx, key, session) {
                 Some(source) => answer(cx, id, key, result, &codec::encode(&source)),
                 None => {
                     self.release(cx, key);
-                    cx.refuse_request(id, Rejection::Busy);
+                    cx.reject_request(id, Rejection::Busy);
                 }
             },
-            ExportResult::NotNow | ExportResult::Dropped => cx.refuse_request(id, Rejection::Busy),
+            ExportResult::NotNow | ExportResult::Dropped => cx.reject_request(id, Rejection::Busy),
             ExportResult::Revoked => answer(cx, id, key, ExportResult::Failed, data),
             ExportResult::Fragment { .. }
             | ExportResult::Complete
@@ -131,7 +132,7 @@ impl Exports {
         self.0
             .iter()
             .filter(|(_, session)| session.waiting.is_none())
-            .map(|(key, session)| (session.used, *key))
+            .map(|(key, session)| (session.last_used_at, *key))
             .min()
     }
 
@@ -181,11 +182,13 @@ fn run(cx: &mut Context, key: u64, work: impl FnOnce(&mut Export) -> (ExportResu
 
 impl Part for Exports {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.oldest().map(|(used, _)| used + IDLE_MAX)
+        self.oldest().map(|(last_used_at, _)| last_used_at + IDLE_MAX)
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        while let Some((_, key)) = self.oldest().filter(|(used, _)| *used + IDLE_MAX <= cx.now) {
+        while let Some((_, key)) =
+            self.oldest().filter(|(last_used_at, _)| *last_used_at + IDLE_MAX <= cx.now)
+        {
             self.release(cx, key);
         }
     }
@@ -193,7 +196,7 @@ impl Part for Exports {
     fn handle_halt(&mut self, cx: &mut Context) {
         let waiting = self.0.values_mut().filter_map(|session| session.waiting.take());
         for id in waiting {
-            cx.refuse_request(id, Rejection::Halted);
+            cx.reject_request(id, Rejection::Halted);
         }
     }
 }

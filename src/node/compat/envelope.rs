@@ -40,7 +40,7 @@ pub(super) enum Tagged {
     Health,
     Snapshot,
     Enroll(EnrollmentRequest),
-    RoomIsBack,
+    SpaceFreed,
     Executed {
         count: usize,
     },
@@ -52,7 +52,7 @@ pub(super) enum Tagged {
     /// The data is the next request of a state transfer.
     DatabaseMaintained(Option<Report>),
     /// The data is the piece.
-    PieceRead(NodeId),
+    ChunkRead(NodeId),
     /// The data is the error.
     DatabaseFailed,
     Export(u64, ExportRequest),

@@ -48,7 +48,7 @@ const DISK_REPORT: u32 = 76;
 pub(super) enum Extension {
     Introduction {
         rules: Rules,
-        asks: bool,
+        wants_reply: bool,
     },
     /// Follows an introduction. Releases that do not know it read only the first extension.
     InitialState(u64),
@@ -80,7 +80,7 @@ pub(super) enum Extension {
 impl Extension {
     pub(super) fn encode(&self) -> Bytes {
         match self {
-            Extension::Introduction { rules, asks } => control(INTRODUCTION, &(rules, asks)),
+            Extension::Introduction { rules, wants_reply } => control(INTRODUCTION, &(rules, wants_reply)),
             Extension::InitialState(hash) => control(INITIAL_STATE, hash),
             Extension::Behind => control(BEHIND, &()),
             Extension::Fitness(fitness) => control(FITNESS, fitness),
@@ -107,7 +107,9 @@ impl Extension {
         let extension = match kind {
             LISTING => Extension::ClusterAge { time, node: take(&mut entry)?, listing: take(&mut entry)? },
             CONTROL if time == ClusterTime::default() => match take(&mut entry)? {
-                INTRODUCTION => Extension::Introduction { rules: take(&mut entry)?, asks: take(&mut entry)? },
+                INTRODUCTION => {
+                    Extension::Introduction { rules: take(&mut entry)?, wants_reply: take(&mut entry)? }
+                }
                 INITIAL_STATE => Extension::InitialState(take(&mut entry)?),
                 BEHIND => Extension::Behind,
                 FITNESS => Extension::Fitness(take(&mut entry)?),

@@ -20,7 +20,7 @@ const STAMP: u64 = u64::MAX - 2;
 pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
     let store = |result| Incoming::Local(LocalInput::Store(result));
     match input {
-        Input::Message { from, message } => stamp::Stamped::from(message).into_incoming(from),
+        Input::Message { from, message } => stamp::MessageWithLineage::from(message).into_incoming(from),
         Input::Request { id, from, request } => {
             if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
                 return incoming;
@@ -55,7 +55,7 @@ fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Optio
         return Some(Incoming::JobDone(result));
     }
     Some(Incoming::Local(match tagged_in(request)? {
-        Tagged::RoomIsBack => LocalInput::Store(StoreResult::RoomIsBack),
+        Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
         Tagged::Stamp(lineage) => LocalInput::Stamp(lineage),
         _ => return None,
@@ -82,9 +82,9 @@ fn encode(job: JobId, from: Caller, tagged: &Tagged) -> Input {
     }
 }
 
-/// Encodes [`StoreResult::RoomIsBack`].
+/// Encodes [`StoreResult::SpaceFreed`].
 pub(crate) fn room_is_back(node: NodeId, now: Instant) -> Input {
-    encode(JobId::at(now), Caller::Node(node), &Tagged::RoomIsBack)
+    encode(JobId::at(now), Caller::Node(node), &Tagged::SpaceFreed)
 }
 
 impl Input {

@@ -48,7 +48,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
         JobResult::DatabaseUnreadable { reader, reason } => {
             (other, with_data(Tagged::DatabaseUnreadable(reader), reason.as_bytes()))
         }
-        JobResult::PieceRead { to, piece } => (other, with_data(Tagged::PieceRead(to), &piece)),
+        JobResult::ChunkRead { to, chunk } => (other, with_data(Tagged::ChunkRead(to), &chunk)),
         JobResult::DatabaseFailed(reason) => (other, with_data(Tagged::DatabaseFailed, reason.as_bytes())),
         JobResult::Exported { key, result, data } => (other, with_data(Tagged::Exported(key, result), &data)),
         JobResult::RepairsFound { job, repairs } => (job, plain(Tagged::RepairsFound(repairs))),
@@ -89,7 +89,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
             Tagged::DatabaseUnreadable(reader) => {
                 JobResult::DatabaseUnreadable { reader, reason: text(&data) }
             }
-            Tagged::PieceRead(to) => JobResult::PieceRead { to, piece: data },
+            Tagged::ChunkRead(to) => JobResult::ChunkRead { to, chunk: data },
             Tagged::DatabaseFailed => JobResult::DatabaseFailed(text(&data)),
             Tagged::Exported(key, result) => JobResult::Exported { key, result, data },
             _ => return None,

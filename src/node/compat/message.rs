@@ -20,7 +20,7 @@ const PROBE: u64 = 1 << 63;
 
 /// Values of the length of a snapshot at index 0, which no snapshot has.
 const STATE_REQUEST: u64 = 1;
-const STATE_PIECE: u64 = 2;
+const STATE_CHUNK: u64 = 2;
 const WANTS_SNAPSHOT: u64 = 3;
 
 pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
@@ -43,7 +43,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
             decode_probe(call).map_or(PeerMessage::ReadIndex(call), PeerMessage::Probe)
         }
         Message::ReadIndexAt { call, index } => match decode_probe(call) {
-            Some(probe) => PeerMessage::ProbeAnswer { probe, commit: index },
+            Some(probe) => PeerMessage::ProbeResponse { probe, commit: index },
             None => PeerMessage::ReadIndexAt { call, index },
         },
         Message::Announce { listing, life, proves } => PeerMessage::Announce { listing, life, proves },
@@ -76,7 +76,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::ReadIndex(call) => Message::ReadIndex(call),
         PeerMessage::ReadIndexAt { call, index } => Message::ReadIndexAt { call, index },
         PeerMessage::Probe(probe) => Message::ReadIndex(encode_probe(probe)),
-        PeerMessage::ProbeAnswer { probe, commit } => {
+        PeerMessage::ProbeResponse { probe, commit } => {
             Message::ReadIndexAt { call: encode_probe(probe), index: commit }
         }
         PeerMessage::Announce { listing, life, proves } => Message::Announce { listing, life, proves },
@@ -92,8 +92,8 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         }
         PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
-        PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks }) => {
-            let extensions = [Extension::Introduction { rules, asks }]
+        PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply }) => {
+            let extensions = [Extension::Introduction { rules, wants_reply }]
                 .into_iter()
                 .chain(initial_state.map(Extension::InitialState));
             encode_extensions(CallId { boot, ..no_call }, at, extensions)
@@ -143,12 +143,12 @@ fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<I
 
 fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     let Reply::Entries(entries) = reply else { return None };
-    let extension = |place: usize| Extension::decode(entries.get(place)?.command()?);
+    let extension = |position: usize| Extension::decode(entries.get(position)?.command()?);
     Some(match extension(0)? {
-        Extension::Introduction { rules, asks } => {
+        Extension::Introduction { rules, wants_reply } => {
             let initial_state =
                 if let Some(Extension::InitialState(hash)) = extension(1) { Some(hash) } else { None };
-            PeerMessage::Introduction(Introduction { boot, rules, initial_state, asks })
+            PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })
         }
         Extension::InitialState(_) | Extension::Stamp(_) => return None,
         Extension::Behind => PeerMessage::Behind,
@@ -212,7 +212,7 @@ fn decode_probe(call: CallId) -> Option<Probe> {
 fn encode_state_message(message: StateMessage) -> SnapshotMessage {
     let (length, offset, bytes) = match message {
         StateMessage::Request(number, request) => (STATE_REQUEST, number, request),
-        StateMessage::Piece(number, piece) => (STATE_PIECE, number, piece),
+        StateMessage::Chunk(number, chunk) => (STATE_CHUNK, number, chunk),
         StateMessage::WantsSnapshot(index) => (WANTS_SNAPSHOT, index.value(), Bytes::new()),
     };
     let meta = SnapshotMeta {
@@ -229,7 +229,7 @@ fn decode_state_message(message: &SnapshotMessage) -> Option<StateMessage> {
     let SnapshotMessage::Part { parcel: meta, offset, bytes } = message else { return None };
     match (meta.at == Position::default()).then_some(meta.length)? {
         STATE_REQUEST => Some(StateMessage::Request(*offset, bytes.clone())),
-        STATE_PIECE => Some(StateMessage::Piece(*offset, bytes.clone())),
+        STATE_CHUNK => Some(StateMessage::Chunk(*offset, bytes.clone())),
         WANTS_SNAPSHOT => Some(StateMessage::WantsSnapshot(LogIndex::new(*offset))),
         _ => None,
     }

@@ -64,7 +64,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::VirtualNodes => NodeRequest::VirtualNodes,
         Tagged::Moves => NodeRequest::Moves,
         Tagged::SetFactor(change) => NodeRequest::SetFactor(change),
-        Tagged::RoomIsBack
+        Tagged::SpaceFreed
         | Tagged::RepairsFound(_)
         | Tagged::Executed { .. }
         | Tagged::Audited(_)
@@ -73,7 +73,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         | Tagged::DatabaseMaintained(_)
         | Tagged::DatabaseMeasured(..)
         | Tagged::DatabaseUnreadable(_)
-        | Tagged::PieceRead(_)
+        | Tagged::ChunkRead(_)
         | Tagged::DatabaseFailed
         | Tagged::Exported(..)
         | Tagged::Upkeep(_)

@@ -17,12 +17,12 @@ use crate::raft::{Entry, Position};
 /// A message, with the ID and the lineage of its sender if it has a stamp.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Message", into = "Message")]
-pub(in crate::node) struct Stamped {
+pub(in crate::node) struct MessageWithLineage {
     pub(in crate::node) stamp: Option<(NodeId, Lineage)>,
     pub(in crate::node) message: Message,
 }
 
-impl Stamped {
+impl MessageWithLineage {
     #[inline]
     pub(in crate::node) fn into_incoming(self, from: NodeId) -> Incoming {
         let stamp = self.stamp.map(|(_, lineage)| lineage);
@@ -30,19 +30,22 @@ impl Stamped {
     }
 }
 
-impl From<Message> for Stamped {
+impl From<Message> for MessageWithLineage {
     #[inline]
-    fn from(message: Message) -> Stamped {
+    fn from(message: Message) -> MessageWithLineage {
         let unpack = || {
             let (node, lineage, [content]) = split_stamp(&message)? else { return None };
-            Some(Stamped { stamp: Some((node, lineage)), message: codec::decode(content.command()?).ok()? })
+            Some(MessageWithLineage {
+                stamp: Some((node, lineage)),
+                message: codec::decode(content.command()?).ok()?,
+            })
         };
-        unpack().unwrap_or(Stamped { stamp: None, message })
+        unpack().unwrap_or(MessageWithLineage { stamp: None, message })
     }
 }
 
-impl From<Stamped> for Message {
-    fn from(Stamped { stamp, message }: Stamped) -> Message {
+impl From<MessageWithLineage> for Message {
+    fn from(MessageWithLineage { stamp, message }: MessageWithLineage) -> Message {
         match stamp {
             Some((node, lineage)) if !message::decode(node, message.clone()).may_cross_lineages() => {
                 let content = Entry::of_command(Position::default(), codec::encode(&message));

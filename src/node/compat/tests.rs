@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::envelope::{self, Tagged};
 use super::extension::Extension;
 use super::said::{Playback, Tap};
-use super::stamp::Stamped;
+use super::stamp::MessageWithLineage;
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::stored::{Report, Round};
@@ -207,7 +207,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
     };
     let introduction = |initial_state| {
         let rules = Rules::new("shop", 1..=2);
-        PeerMessage::Introduction(Introduction { boot: BOOT, rules, initial_state, asks: true })
+        PeerMessage::Introduction(Introduction { boot: BOOT, rules, initial_state, wants_reply: true })
     };
     let notice = Notice::Ask { leader: id(2), address: name(2) };
     let age = PeerMessage::ClusterAge {
@@ -220,10 +220,10 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
     let proposals = vec![proposal(1, "one"), proposal(2, "two")];
     vec![
         ("state-request", PeerMessage::StateTransfer(StateMessage::Request(4, "request".into()))),
-        ("state-piece", PeerMessage::StateTransfer(StateMessage::Piece(4, "piece".into()))),
+        ("state-piece", PeerMessage::StateTransfer(StateMessage::Chunk(4, "piece".into()))),
         ("wants-snapshot", PeerMessage::StateTransfer(StateMessage::WantsSnapshot(INDEX))),
         ("probe", PeerMessage::Probe(probe)),
-        ("probe-answer", PeerMessage::ProbeAnswer { probe, commit: Some(INDEX) }),
+        ("probe-answer", PeerMessage::ProbeResponse { probe, commit: Some(INDEX) }),
         ("forwards", PeerMessage::Forwards { term: Term::new(2), proposals }),
         ("notice", PeerMessage::Notice { to: id(1), token: None, notice }),
         ("introduction", introduction(None)),
@@ -278,11 +278,15 @@ fn stamp_contains_a_message_unless_that_is_for_other_clusters() {
     for (name, sent) in messages() {
         let message = message::encode(sent.clone(), id(2), BOOT);
         let bare = codec::encode(&message);
-        assert_eq!(codec::encode(&Stamped { stamp: None, message: message.clone() }), bare, "{name}");
-        let received: Stamped =
-            codec::decode(&codec::encode(&Stamped { stamp, message: message.clone() })).unwrap();
+        assert_eq!(
+            codec::encode(&MessageWithLineage { stamp: None, message: message.clone() }),
+            bare,
+            "{name}"
+        );
+        let received: MessageWithLineage =
+            codec::decode(&codec::encode(&MessageWithLineage { stamp, message: message.clone() })).unwrap();
         let stamp = stamp.filter(|_| !sent.may_cross_lineages());
-        assert_eq!(received, Stamped { stamp, message }, "{name}");
+        assert_eq!(received, MessageWithLineage { stamp, message }, "{name}");
     }
 }
 
@@ -325,7 +329,7 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
                 ..Round::default()
             }))),
         ),
-        ("piece-read", JobResult::PieceRead { to: id(2), piece: "piece".into() }),
+        ("piece-read", JobResult::ChunkRead { to: id(2), chunk: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),
         ("exported", JobResult::Exported { key: 9, result: ExportResult::Opened, data: "data".into() }),
         ("metadata-encoded", JobResult::MetadataEncoded { job, metadata: Some("metadata".into()) }),
@@ -353,7 +357,7 @@ fn inputs_of_the_driver_keep_their_bytes() {
         decoded
     };
     let room = check("room-is-back", input::room_is_back(id(1), Instant::ORIGIN));
-    assert_matches!(room, LocalInput::Store(StoreResult::RoomIsBack));
+    assert_matches!(room, LocalInput::Store(StoreResult::SpaceFreed));
     let upkeep = check("upkeep", Input::upkeep_done(id(1), UpkeepResult::Repaired(2)));
     assert_matches!(upkeep, LocalInput::Store(StoreResult::Upkeep(UpkeepResult::Repaired(2))));
     assert_matches!(check("sender", Input::sender(sender())), LocalInput::Sender(found) if *found == sender());

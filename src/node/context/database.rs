@@ -13,15 +13,15 @@ use crate::base::time::Instant;
 use crate::node::Problem;
 
 /// Time for which a failed read is a problem, unless the same reader succeeds. Only a success ends that of an audit.
-const FAILURE_LASTS: Duration = Duration::from_secs(30);
+const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DatabaseStatus {
     /// The findings of the last round.
     pub(in crate::node) resources: Resources,
     /// Cost of the commands that were applied since that round began, and since the running one did.
-    unmeasured: u64,
-    since_round: u64,
+    unmeasured_cost: u64,
+    cost_since_round_start: u64,
     /// Time of the last read of each kind, if it has failed.
     failures: SortedMap<DatabaseReader, Instant>,
 }
@@ -31,35 +31,35 @@ impl DatabaseStatus {
         disk_cost(length, self.resources.reserve)
     }
 
-    pub(in crate::node) fn note_command(&mut self, length: usize) {
-        self.unmeasured = self.unmeasured.saturating_add(self.cost(length));
-        self.since_round = self.since_round.saturating_add(self.cost(length));
+    pub(in crate::node) fn count_command(&mut self, length: usize) {
+        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.cost(length));
+        self.cost_since_round_start = self.cost_since_round_start.saturating_add(self.cost(length));
     }
 
     pub(in crate::node) fn begin_round(&mut self) {
-        self.since_round = 0;
+        self.cost_since_round_start = 0;
     }
 
     pub(in crate::node) fn end_round(&mut self, now: Instant, resources: Resources) {
         self.resources = resources;
-        self.unmeasured = self.since_round;
-        self.failures.retain(|reader, at| *reader == DatabaseReader::Audit || now < *at + FAILURE_LASTS);
+        self.unmeasured_cost = self.cost_since_round_start;
+        self.failures.retain(|reader, at| *reader == DatabaseReader::Audit || now < *at + FAILURE_RETENTION);
     }
 
     pub(in crate::node) fn needs_round(&self) -> bool {
-        self.resources.window.is_some_and(|window| self.since_round >= window.div_ceil(2))
+        self.resources.window.is_some_and(|window| self.cost_since_round_start >= window.div_ceil(2))
     }
 
     /// Returns whether another command may follow those of this cost, which are not applied yet.
     pub(in crate::node) fn admits_after(&self, in_flight: u64) -> bool {
-        self.resources.window.is_none_or(|window| self.unmeasured.saturating_add(in_flight) < window)
+        self.resources.window.is_none_or(|window| self.unmeasured_cost.saturating_add(in_flight) < window)
     }
 
-    pub(in crate::node) fn note_failure(&mut self, now: Instant, reader: DatabaseReader) {
+    pub(in crate::node) fn record_failure(&mut self, now: Instant, reader: DatabaseReader) {
         self.failures.insert(reader, now);
     }
 
-    pub(in crate::node) fn note_success(&mut self, reader: DatabaseReader) {
+    pub(in crate::node) fn record_success(&mut self, reader: DatabaseReader) {
         self.failures.remove(&reader);
     }
 

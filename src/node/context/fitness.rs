@@ -53,7 +53,7 @@ impl Context {
     }
 
     /// Records the limit that follows a report of the fitness. Without such a report, it is ignored.
-    pub(in crate::node) fn note_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
+    pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
         if let Some(report) = self.reports.peers.get_mut(&node)
             && let Some(latest) = &mut report.fitness
         {
@@ -62,12 +62,12 @@ impl Context {
     }
 
     /// Records that a member has requested a chunk of the state.
-    pub(in crate::node) fn note_fetch(&mut self, node: NodeId) {
+    pub(in crate::node) fn record_fetch(&mut self, node: NodeId) {
         let expires_at = self.report_expiry();
         self.reports.peers.entry(node).or_default().fetching_until = Some(expires_at);
     }
 
-    pub(in crate::node) fn note_fitness(&mut self, node: NodeId, fitness: Fitness) {
+    pub(in crate::node) fn record_fitness(&mut self, node: NodeId, fitness: Fitness) {
         if !self.is_member(node) {
             return;
         }
@@ -78,7 +78,7 @@ impl Context {
     }
 
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
-    pub(in crate::node) fn note_behind(&mut self, node: NodeId) {
+    pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
             let expires_at = self.now + self.election_timeout() / 2;
             self.reports.peers.entry(node).or_default().throttles_until = Some(expires_at);

@@ -65,13 +65,13 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) applied_bytes: u64,
     /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied, the
     /// directory of this leader may be out of date.
-    pub(super) decided_at: LogIndex,
+    pub(super) last_decision_index: LogIndex,
     /// Time at which this process has founded the cluster, together with others.
-    pub(super) founded: Option<Instant>,
+    pub(super) bootstrapped_at: Option<Instant>,
     /// Start of this node's leadership, and cluster time at that moment.
-    pub(super) leads_since: Option<(Instant, ClusterTime)>,
+    pub(super) leadership_start: Option<(Instant, ClusterTime)>,
     /// Last term in which this node was asked to transfer its leadership.
-    pub(super) transferred_in: Option<Term>,
+    pub(super) transfer_term: Option<Term>,
     pub(super) driver: DriverCapabilities,
     /// Whether the state is in a database, and whether that is not known to contain it.
     pub(super) is_on_disk: bool,
@@ -111,10 +111,10 @@ impl<R, J> Context<R, J> {
             snapshot: self.snapshot.clone(),
             applied: self.applied,
             applied_bytes: self.applied_bytes,
-            decided_at: self.decided_at,
-            founded: self.founded,
-            leads_since: self.leads_since,
-            transferred_in: self.transferred_in,
+            last_decision_index: self.last_decision_index,
+            bootstrapped_at: self.bootstrapped_at,
+            leadership_start: self.leadership_start,
+            transfer_term: self.transfer_term,
             driver: self.driver,
             is_on_disk: self.is_on_disk,
             lacks_state: self.lacks_state,
@@ -156,10 +156,10 @@ impl Context {
             snapshot: None,
             applied: LogIndex::default(),
             applied_bytes: 0,
-            decided_at: LogIndex::default(),
-            founded: None,
-            leads_since: None,
-            transferred_in: None,
+            last_decision_index: LogIndex::default(),
+            bootstrapped_at: None,
+            leadership_start: None,
+            transfer_term: None,
             driver: DriverCapabilities::default(),
             is_on_disk: false,
             lacks_state: false,
@@ -177,7 +177,7 @@ impl Context {
         }
     }
 
-    pub(super) fn standing(&self) -> Option<raft::SoftState> {
+    pub(super) fn soft_state(&self) -> Option<raft::SoftState> {
         self.raft.as_ref().map(Raft::standing)
     }
 
@@ -219,7 +219,7 @@ impl Context {
     }
 
     /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode that.
-    pub(super) fn stamp(&self) -> Option<Lineage> {
+    pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
         let is_stamped = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
         if is_stamped { self.lineage() } else { None }
     }
@@ -250,7 +250,7 @@ impl Context {
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        self.standing()?.leader
+        self.soft_state()?.leader
     }
 
     /// Returns the longest election timeout.
@@ -260,7 +260,7 @@ impl Context {
 
     /// Checks that this node is the leader.
     pub(super) fn leads(&self) -> bool {
-        self.standing().is_some_and(|standing| standing.role == Role::Leader)
+        self.soft_state().is_some_and(|soft_state| soft_state.role == Role::Leader)
     }
 
     pub(super) fn last_index(&self) -> LogIndex {
@@ -268,31 +268,34 @@ impl Context {
     }
 
     /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`state_transfer`](super::snapshots::state_transfer).
-    pub(super) fn skips_to(&self, index: LogIndex) -> bool {
+    pub(super) fn needs_snapshot_at(&self, index: LogIndex) -> bool {
         self.lacks_state && self.applied < index
     }
 
     /// Checks that the directory holds all decisions of operators about which members vote.
     pub(super) fn has_applied_decisions(&self) -> bool {
-        self.applied >= self.decided_at
+        self.applied >= self.last_decision_index
     }
 
     /// Returns the current cluster time by this leader's clock, or the time of the last applied entry on other nodes.
     pub(super) fn cluster_time(&self) -> ClusterTime {
-        self.leads_since
+        self.leadership_start
             .map_or(self.cluster_state.time(), |(since, time)| time.after(self.now.saturating_since(since)))
     }
 
     /// Returns the highest feature level that this node understands.
-    pub(super) fn understood(&self) -> u16 {
-        let most = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
-        self.config.partitioning.as_ref().map_or(most, |partitioning| partitioning.features.min(most))
+    pub(super) fn supported_feature_level(&self) -> u16 {
+        let configured_max = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
+        self.config
+            .partitioning
+            .as_ref()
+            .map_or(configured_max, |partitioning| partitioning.features.min(configured_max))
     }
 
     /// Input -> raft, if consensus has started.
     pub(super) fn handle_raft(&mut self, input: raft::Input) {
         if matches!(input, raft::Input::HandOver(_)) {
-            self.transferred_in = self.standing().map(|standing| standing.term);
+            self.transfer_term = self.soft_state().map(|soft_state| soft_state.term);
         }
         if let Some(raft) = &mut self.raft {
             raft.handle(self.now, input);
@@ -309,15 +312,15 @@ impl Context {
     }
 
     /// Counts work towards the limit of this step, beyond 1 for each entry.
-    pub(super) fn note_work(&mut self, work: usize) {
+    pub(super) fn count_work(&mut self, work: usize) {
         if let Some(raft) = &mut self.raft {
             raft.note_work(work);
         }
     }
 
     /// Uses up that limit, so that further committed entries wait for the next step.
-    pub(super) fn fill_step(&mut self) {
-        self.note_work(usize::MAX);
+    pub(super) fn exhaust_step_budget(&mut self) {
+        self.count_work(usize::MAX);
     }
 
     pub(super) fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {

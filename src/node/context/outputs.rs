@@ -52,7 +52,7 @@ impl Context {
     }
 
     /// Sends a member the address of another node, whether that is the leader or not.
-    pub(in crate::node) fn tell_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
+    pub(in crate::node) fn send_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
         self.send_to(
             to,
             PeerMessage::Notice { to, token: None, notice: Notice::Ask { leader: node, address } },
@@ -80,7 +80,7 @@ impl Context {
 
     /// Returns the time for which the write in flight has been on its way.
     pub(in crate::node) fn write_time(&self) -> Option<Duration> {
-        self.gate.write_began.map(|began| self.now.saturating_since(began))
+        self.gate.write_started_at.map(|began| self.now.saturating_since(began))
     }
 
     /// Checks that a message that depends on no write leaves at once.
@@ -106,7 +106,7 @@ impl Context {
         compat::reply::encode(reply, self.applied)
     }
 
-    pub(in crate::node) fn refuse_request(&mut self, id: RequestId, rejection: Rejection) {
+    pub(in crate::node) fn reject_request(&mut self, id: RequestId, rejection: Rejection) {
         let reply = self.reject(rejection);
         self.reply(id, reply);
     }
@@ -120,12 +120,12 @@ impl Context {
     ///
     /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to ask again.
     /// `is_ahead` says whether the change names a later version than the metadata has.
-    pub(in crate::node) fn refuse_change(&mut self, refusal: Refusal, is_ahead: bool) -> Reply {
+    pub(in crate::node) fn reject_metadata_change(&mut self, refusal: Refusal, is_ahead: bool) -> Reply {
         if is_ahead && self.applied < self.last_index() {
             return self.reject(Rejection::Busy);
         }
         let at =
-            Position { index: self.applied, term: self.standing().map(|it| it.term).unwrap_or_default() };
+            Position { index: self.applied, term: self.soft_state().map(|it| it.term).unwrap_or_default() };
         Reply::Ordered { at, answer: Box::new(Err(refusal)) }
     }
 
@@ -134,7 +134,7 @@ impl Context {
         (self.applied.value() + 1..=self.last_index().value()).contains(&topic.value())
     }
 
-    pub(in crate::node) fn unknown(&mut self) -> Reply {
+    pub(in crate::node) fn unknown_outcome(&mut self) -> Reply {
         self.stats.unknown += 1;
         Reply::Unknown
     }

@@ -12,12 +12,12 @@ use crate::node::{Peer, PeerStatus, Rejection};
 
 impl Context {
     /// Returns the entry of a node in the directory.
-    pub(in crate::node) fn listed(&self, node: NodeId) -> Option<&Listing> {
+    pub(in crate::node) fn member_record(&self, node: NodeId) -> Option<&Listing> {
         self.cluster_state.directory().find(node)
     }
 
     /// Returns the entry that this node should have there.
-    pub(in crate::node) fn listing(&self) -> Listing {
+    pub(in crate::node) fn own_member_record(&self) -> Listing {
         let token = match self.formation.standing() {
             FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
             FormationState::Fresh
@@ -27,7 +27,7 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let listed = self.listed(self.config.id);
+        let listed = self.member_record(self.config.id);
         let votes = listed.map_or(self.config.votes, |listed| listed.votes);
         Listing { address: self.config.address.clone(), token, votes }
     }
@@ -40,12 +40,12 @@ impl Context {
         Rejection::NotLeader { leader, address }
     }
 
-    pub(in crate::node) fn address_of(&self, wanted: NodeId) -> Option<PeerName> {
-        if wanted == self.config.id {
+    pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<PeerName> {
+        if node == self.config.id {
             return Some(self.config.address.clone());
         }
-        let listed = self.listed(wanted).map(|listing| listing.address.clone());
-        listed.or_else(|| self.links.address_of(wanted).cloned())
+        let listed = self.member_record(node).map(|listing| listing.address.clone());
+        listed.or_else(|| self.links.address_of(node).cloned())
     }
 
     /// Returns the address at which nodes reach a member, as the member itself reports it.
@@ -65,11 +65,11 @@ impl Context {
     }
 
     fn best_link(&self, node: NodeId) -> Option<PeerName> {
-        let listed = self.listed(node).map(|listing| &listing.address);
-        let doubts = |name: &&PeerName| {
+        let listed = self.member_record(node).map(|listing| &listing.address);
+        let rank = |name: &&PeerName| {
             (self.links.is_foreign(name), Some(*name) != listed, self.config.peers.contains(*name))
         };
-        self.links.leading_to(node).min_by_key(doubts).cloned()
+        self.links.leading_to(node).min_by_key(rank).cloned()
     }
 
     /// Returns the state of the links, except those to former members that do not answer.
@@ -84,8 +84,8 @@ impl Context {
 
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
-        self.links.note_misdirected(self.misdirected_links(), self.now);
-        self.links.note_need_for_hints(!self.reaches_all_members(), self.now);
+        self.links.set_misdirected(self.misdirected_links(), self.now);
+        self.links.set_hints_needed(!self.reaches_all_members(), self.now);
         let mut wanted = self.needed_links();
         if let Some(loss) = self.cluster_state.loss() {
             let former = loss.searched_by(self.config.id, self.cluster_state.time());
@@ -125,7 +125,7 @@ impl Context {
 
     /// Returns the address of a member in the directory, and the one that it gossips.
     fn addresses_of_member(&self, node: NodeId) -> impl Iterator<Item = PeerName> {
-        self.listed(node)
+        self.member_record(node)
             .map(|listing| listing.address.clone())
             .into_iter()
             .chain(self.gossiped_address(node))
@@ -143,16 +143,17 @@ impl Context {
     /// Returns the addresses of unreached members and temporary peers at which a node answers that is not listed there.
     fn misdirected_links(&self) -> BTreeSet<PeerName> {
         let misdirected = self.other_members().filter_map(|member| {
-            let address = &self.listed(member)?.address;
+            let address = &self.member_record(member)?.address;
             if self.links.reaches(address, member) {
                 return None;
             }
-            let found = self.links.node_at(address)?;
+            let answering = self.links.node_at(address)?;
             let is_replacing =
-                self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
-            let is_elsewhere = self.listed(found).is_none_or(|listing| listing.address != *address);
-            let is_wrong =
-                self.links.is_foreign(address) || (is_elsewhere || self.was_removed(found)) && !is_replacing;
+                self.cluster_state.enrollment().predecessors(answering).any(|former| former == member);
+            let is_elsewhere =
+                self.member_record(answering).is_none_or(|listing| listing.address != *address);
+            let is_wrong = self.links.is_foreign(address)
+                || (is_elsewhere || self.was_removed(answering)) && !is_replacing;
             // A temporary peer may be a node of another cluster with the member's ID.
             let temporary = self.links.temporary_address(member);
             let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);
@@ -164,14 +165,14 @@ impl Context {
 
     fn misdirected_temporary_link(&self, peer: NodeId) -> Option<PeerName> {
         let address = self.links.temporary_address(peer)?;
-        let found = self.links.node_at(address)?;
+        let answering = self.links.node_at(address)?;
         // A configured address may be an alias of the host on which another node has replaced the peer.
         if self.was_removed(peer) && self.config.peers.contains(address) {
             return None;
         }
-        let is_expected = self.links.temporary_address(found) == Some(address)
-            || self.listed(found).is_some_and(|listing| listing.address == *address);
-        let is_wrong = !is_expected || self.was_removed(found);
+        let is_expected = self.links.temporary_address(answering) == Some(address)
+            || self.member_record(answering).is_some_and(|listing| listing.address == *address);
+        let is_wrong = !is_expected || self.was_removed(answering);
         (is_wrong && self.links.leading_to(peer).next().is_none()).then(|| address.clone())
     }
 
@@ -199,7 +200,7 @@ mod tests {
         cluster.pass(Duration::from_secs(10));
         let mut cx = cluster.stop(1).core.cx;
         assert!(cx.misdirected_links().is_empty());
-        assert!(cx.links.note(&name(2), LinkState::Up { node: id(9) }));
+        assert!(cx.links.set_state(&name(2), LinkState::Up { node: id(9) }));
         assert!(cx.misdirected_links().contains(&name(2)));
     }
 
@@ -220,10 +221,10 @@ mod tests {
             ((REMOVED, REMOVED, 7), false),
             ((8, REMOVED, REMOVED), true),
         ];
-        for (case @ (peer, address, found), is_misdirected) in cases {
+        for (case @ (peer, address, answering), is_misdirected) in cases {
             cx.links.keep_as_temporary_peer(id(peer), name(address), cx.now);
             cx.update_links();
-            assert!(cx.links.note(&name(address), LinkState::Up { node: id(found) }));
+            assert!(cx.links.set_state(&name(address), LinkState::Up { node: id(answering) }));
             assert_eq!(cx.misdirected_links().contains(&name(address)), is_misdirected, "{case:?}");
         }
     }

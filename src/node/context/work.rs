@@ -16,13 +16,13 @@ pub(in crate::node) enum Work {
     /// Encode the metadata for clients.
     Metadata(JobId, Box<Shared>),
     /// Call the state machine, which this work has borrowed.
-    StateMachine(Arc<Once>),
+    StateMachine(Arc<OneShotWork>),
     /// Work on a frozen copy of the state, or on its database.
-    OnCopy(Arc<Once>),
+    OnCopy(Arc<OneShotWork>),
 }
 
 /// Work that owns what it needs, and so can run only once.
-pub(in crate::node) struct Once {
+pub(in crate::node) struct OneShotWork {
     run: Mutex<Option<Run>>,
     /// The result if it cannot run.
     failed: JobResult,
@@ -36,14 +36,14 @@ impl Work {
         failed: JobResult,
         run: impl FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send + 'static,
     ) -> Work {
-        Work::StateMachine(Once::new(failed, Box::new(run)))
+        Work::StateMachine(OneShotWork::new(failed, Box::new(run)))
     }
 
     pub(in crate::node) fn on_copy(
         failed: JobResult,
         run: impl FnOnce() -> JobResult + Send + 'static,
     ) -> Work {
-        Work::OnCopy(Once::new(failed, Box::new(|_| run())))
+        Work::OnCopy(OneShotWork::new(failed, Box::new(|_| run())))
     }
 
     pub(in crate::node) fn run(self, continues: &mut dyn FnMut() -> bool) -> JobResult {
@@ -69,13 +69,13 @@ impl Work {
     }
 }
 
-impl Once {
-    fn new(failed: JobResult, run: Run) -> Arc<Once> {
-        Arc::new(Once { run: Mutex::new(Some(run)), failed })
+impl OneShotWork {
+    fn new(failed: JobResult, run: Run) -> Arc<OneShotWork> {
+        Arc::new(OneShotWork { run: Mutex::new(Some(run)), failed })
     }
 }
 
-impl fmt::Debug for Once {
+impl fmt::Debug for OneShotWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Once").finish_non_exhaustive()
     }

@@ -44,8 +44,8 @@ pub(in crate::node) type Claim = (NodeId, (u16, u16), u64);
 struct Audit {
     at: LogIndex,
     is_running: bool,
-    ours: Option<u64>,
-    theirs: Option<Claim>,
+    own_hash: Option<u64>,
+    leader_claim: Option<Claim>,
     /// Whether a snapshot has since replaced the state, which may have repaired it.
     is_outdated: bool,
 }
@@ -55,7 +55,7 @@ struct Audit {
 pub(in crate::node) struct Audits {
     last: Option<Audit>,
     /// Time at which the last audit was appended or applied.
-    began: Option<Instant>,
+    last_started_at: Option<Instant>,
     /// Whether a mark since then has found the state too large.
     is_wanted: bool,
     /// Length of the state when it was last encoded, and the bytes of the commands since then.
@@ -65,22 +65,22 @@ pub(in crate::node) struct Audits {
 }
 
 /// Returns the size from which on a state is near the limit for snapshots.
-fn threshold(cx: &Context) -> u64 {
+fn near_limit_bytes(cx: &Context) -> u64 {
     cx.config.limits.snapshot_state_bytes_max / 4 * 3
 }
 
 impl Audits {
     /// Notes whether the state was hashed at a mark.
-    pub(in crate::node) fn note_mark(&mut self, is_hashed: bool) {
+    pub(in crate::node) fn on_mark(&mut self, is_hashed: bool) {
         self.is_wanted = !is_hashed;
     }
 
-    pub(in crate::node) fn note_command(&mut self, length: usize) {
+    pub(in crate::node) fn count_command(&mut self, length: usize) {
         self.size.1 = self.size.1.saturating_add(to_u64(length));
     }
 
     /// Notes the length of an encoded state, and warns if followers will soon refuse it.
-    pub(in crate::node) fn note_length(&mut self, cx: &mut Context, length: usize) {
+    pub(in crate::node) fn record_length(&mut self, cx: &mut Context, length: usize) {
         let bytes = to_u64(length);
         self.size = (bytes, 0);
         if self.is_near_limit(cx) {
@@ -89,9 +89,9 @@ impl Audits {
     }
 
     /// Notes the estimated size of a database that was opened or fetched. That is no reason to read it all.
-    pub(in crate::node) fn note_rows(&mut self, cx: &Context, bytes: u64) {
+    pub(in crate::node) fn record_row_bytes(&mut self, cx: &Context, bytes: u64) {
         self.rows = bytes;
-        self.began = self.began.or(Some(cx.now));
+        self.last_started_at = self.last_started_at.or(Some(cx.now));
     }
 
     /// Returns the size of the state when it was last measured.
@@ -100,12 +100,12 @@ impl Audits {
     }
 
     pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
-        self.size.0 >= threshold(cx)
+        self.size.0 >= near_limit_bytes(cx)
     }
 
     /// Notes that an audit was applied. Returns whether this node takes part in it.
-    pub(in crate::node) fn note_audit(&mut self, cx: &Context) -> bool {
-        self.began = Some(cx.now);
+    pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
+        self.last_started_at = Some(cx.now);
         self.is_wanted = false;
         let backlog =
             cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
@@ -113,9 +113,19 @@ impl Audits {
     }
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
-    pub(in crate::node) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
-        self.last =
-            Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None, is_outdated: false });
+    pub(in crate::node) fn begin(
+        &mut self,
+        cx: &mut Context,
+        copy: calls::FrozenCopy,
+        rows: Option<RowHasher>,
+    ) {
+        self.last = Some(Audit {
+            at: cx.applied,
+            is_running: true,
+            own_hash: None,
+            leader_claim: None,
+            is_outdated: false,
+        });
         let version = cx.cluster_state.version();
         let level = cx.metadata().feature_level();
         let hash = move |rows: RowDigest| {
@@ -140,36 +150,40 @@ impl Audits {
     }
 
     /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
-    pub(in crate::node) fn end(&mut self, cx: &mut Context, found: Option<StateDigest>) -> Option<LogIndex> {
+    pub(in crate::node) fn end(
+        &mut self,
+        cx: &mut Context,
+        measured: Option<StateDigest>,
+    ) -> Option<LogIndex> {
         let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
         audit.is_running = false;
-        audit.ours = found.and_then(|digest| digest.hash);
+        audit.own_hash = measured.and_then(|digest| digest.hash);
         let at = audit.at;
-        if let Some(digest) = found {
-            cx.database.note_success(DatabaseReader::Audit);
+        if let Some(digest) = measured {
+            cx.database.record_success(DatabaseReader::Audit);
             self.rows = digest.row_bytes;
-            self.note_length(cx, digest.length);
+            self.record_length(cx, digest.length);
         }
         Some(at)
     }
 
     /// Notes the hash of a leader, if it is for the last audit.
-    pub(in crate::node) fn note_claim(&mut self, at: LogIndex, claim: Claim) {
+    pub(in crate::node) fn record_claim(&mut self, at: LogIndex, claim: Claim) {
         if let Some(audit) = self.last.as_mut().filter(|audit| audit.at == at) {
-            audit.theirs = Some(claim);
+            audit.leader_claim = Some(claim);
         }
     }
 
     /// Returns the last audit with the hash of this node, unless it has applied the hash of a leader for it.
     pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
-        let audit = self.last.filter(|audit| audit.theirs.is_none() && !audit.is_outdated)?;
-        Some((audit.at, audit.ours?))
+        let audit = self.last.filter(|audit| audit.leader_claim.is_none() && !audit.is_outdated)?;
+        Some((audit.at, audit.own_hash?))
     }
 
     /// Returns the last audit, if a leader has found another hash than this node.
     pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
         let audit = self.last?;
-        let (ours, claim) = audit.ours.zip(audit.theirs)?;
+        let (ours, claim) = audit.own_hash.zip(audit.leader_claim)?;
         state_hash::differ(ours, claim.2, cx.metadata().feature_level()).then_some((audit.at, claim))
     }
 }
@@ -182,18 +196,22 @@ impl Part for Audits {
         }
         let (measured, written) = self.size;
         let may_be_near = !self.is_near_limit(cx)
-            && written >= (threshold(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
-        let pause = if may_be_near {
+            && written
+                >= (near_limit_bytes(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
+        let interval = if may_be_near {
             Duration::ZERO
         } else {
             Duration::from_secs(self.state_bytes() / BYTES_PER_SECOND)
         };
-        Some(self.began.map_or(cx.now, |began| began + pause.max(INTERVAL_MIN)))
+        Some(
+            self.last_started_at
+                .map_or(cx.now, |last_started_at| last_started_at + interval.max(INTERVAL_MIN)),
+        )
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.deadline(cx).is_some_and(|due| due <= cx.now) {
-            self.began = Some(cx.now);
+            self.last_started_at = Some(cx.now);
             self.is_wanted = false;
             cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
         }
@@ -216,8 +234,13 @@ mod tests {
 
     #[test]
     fn hash_of_a_state_that_a_snapshot_has_replaced_is_not_published() {
-        let audit =
-            Audit { at: BIRTH.index, is_running: false, ours: Some(7), theirs: None, is_outdated: false };
+        let audit = Audit {
+            at: BIRTH.index,
+            is_running: false,
+            own_hash: Some(7),
+            leader_claim: None,
+            is_outdated: false,
+        };
         let mut audits = Audits { last: Some(audit), ..Audits::default() };
         assert_eq!(audits.unpublished(), Some((BIRTH.index, 7)));
         audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
@@ -234,7 +257,7 @@ mod tests {
                 durable.hard_state.commit = index;
             }
             let node = start(durable, Instant::ORIGIN);
-            assert_eq!(Audits::default().note_audit(&node.core.cx), takes_part);
+            assert_eq!(Audits::default().on_audit_applied(&node.core.cx), takes_part);
         }
     }
 }

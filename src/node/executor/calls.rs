@@ -47,9 +47,9 @@ pub(in crate::node) fn progress(machine: &dyn StateMachine, after: Option<LogInd
 
 /// What a node can do with a query besides answering it at once.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::node) struct Services {
+pub(in crate::node) struct QueryServices {
     /// Hold it until a key changes.
-    pub(in crate::node) holds: bool,
+    pub(in crate::node) may_wait: bool,
     /// Run it in a background job.
     pub(in crate::node) runs_jobs: bool,
 }
@@ -70,10 +70,10 @@ pub(in crate::node) fn query(
     machine: &dyn StateMachine,
     context: &QueryContext,
     query: &[u8],
-    services: Services,
+    services: QueryServices,
 ) -> QueryOutcome {
     let find = || {
-        let may_wait = services.holds && context.seen.is_none();
+        let may_wait = services.may_wait && context.seen.is_none();
         let waits = || may_wait.then(|| machine.waits_for(query))?.map(QueryOutcome::Waits);
         let later =
             || services.runs_jobs.then(|| machine.freeze_query(context, query))?.map(QueryOutcome::Later);
@@ -129,9 +129,9 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
 }
 
 /// A copy of a state, with the function that checks its encoding. The error is the message of a panic.
-pub(in crate::node) type Copy = Result<(Frozen, Option<Decoder>), RestoreError>;
+pub(in crate::node) type FrozenCopy = Result<(Frozen, Option<Decoder>), RestoreError>;
 
-pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> Copy {
+pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> FrozenCopy {
     read_back::encode(|| machine.freeze()).map(|frozen| (frozen, verifier(machine)))
 }
 
@@ -140,7 +140,7 @@ fn verifier(machine: &dyn StateMachine) -> Option<Decoder> {
 }
 
 /// The reason why a state was not restored.
-pub(in crate::node) enum Unrestored {
+pub(in crate::node) enum RestoreFailure {
     /// The state is unchanged.
     Error(RestoreError),
     /// The state machine panicked with this message, so its state is undefined.
@@ -153,9 +153,13 @@ pub(in crate::node) fn restore(
     version: u16,
     state: &[u8],
     is_initial: bool,
-) -> Result<(), Unrestored> {
-    let restored = catch_panic(|| machine.restore_as(version, state)).map_err(Unrestored::Panic)?;
-    machine.stored().map_or(Ok(()), |stored| stored.handle().check_failure()).map_err(Unrestored::Panic)?;
+) -> Result<(), RestoreFailure> {
+    let restored = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
+    machine
+        .stored()
+        .map_or(Ok(()), |stored| stored.handle().check_failure())
+        .map_err(RestoreFailure::Panic)?;
     let is_present = || read_back::encode(|| machine.snapshot()).is_ok_and(|own| own == state);
-    restored.or_else(|error| if is_initial && is_present() { Ok(()) } else { Err(Unrestored::Error(error)) })
+    restored
+        .or_else(|error| if is_initial && is_present() { Ok(()) } else { Err(RestoreFailure::Error(error)) })
 }

@@ -7,7 +7,7 @@ use core::cell::{Cell, OnceCell};
 
 use bytes::Bytes;
 
-use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
+use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, QueryServices, RestoreFailure};
 use super::slot::Slot;
 use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
@@ -93,9 +93,9 @@ impl Host<dyn Slot + '_> {
     pub(in crate::node) fn authorize(
         &self,
         permissions: &Permissions<'_>,
-        asked: ClientPayload<'_>,
+        payload: ClientPayload<'_>,
     ) -> Result<(), Denial> {
-        let check = || match asked {
+        let check = || match payload {
             ClientPayload::Command(command) => self.authorizer().command(permissions, command),
             ClientPayload::Query(query) => self.authorizer().query(permissions, query),
         };
@@ -167,7 +167,7 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Takes the copy of the state that the last task has made.
-    pub(in crate::node) fn take_copy(&mut self) -> Option<calls::Copy> {
+    pub(in crate::node) fn take_copy(&mut self) -> Option<calls::FrozenCopy> {
         self.results.copy.take()
     }
 
@@ -177,7 +177,7 @@ impl Host<dyn Slot + '_> {
         effect: Effect<'_>,
     ) -> Result<Bytes, CallError> {
         self.has_changed = true;
-        let result = self.results.changed.pop_front();
+        let result = self.results.change_results.pop_front();
         let result = result.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
         match &result {
             Ok(answer) => self.tap.answer(answer),
@@ -212,17 +212,17 @@ impl Host<dyn Slot + '_> {
         &mut self,
         query: &[u8],
         context: &QueryContext,
-        services: Services,
+        services: QueryServices,
     ) -> QueryOutcome {
-        let found = self.results.found.pop_front();
-        let found = found.unwrap_or_else(|| calls::query(self.get(), context, query, services));
-        match &found {
+        let outcome = self.results.query_outcomes.pop_front();
+        let outcome = outcome.unwrap_or_else(|| calls::query(self.get(), context, query, services));
+        match &outcome {
             QueryOutcome::Answer(answer) => self.tap.answer(answer),
             QueryOutcome::Waits(_) => self.tap.waiting_query(),
             QueryOutcome::Later(_) => self.tap.frozen_query(),
             QueryOutcome::Panicked(error) => self.tap.failure(&error.message),
         }
-        found
+        outcome
     }
 
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
@@ -251,7 +251,7 @@ impl Host<dyn Slot + '_> {
         hashed
     }
 
-    pub(in crate::node) fn freeze(&mut self) -> calls::Copy {
+    pub(in crate::node) fn freeze(&mut self) -> calls::FrozenCopy {
         self.take_copy().unwrap_or_else(|| calls::freeze(self.get()))
     }
 
@@ -277,29 +277,29 @@ impl Host<dyn Slot + '_> {
         &mut self,
         snapshot: &[u8],
         is_initial: bool,
-    ) -> Result<ClusterState, Unrestored> {
+    ) -> Result<ClusterState, RestoreFailure> {
         let restored = self.results.restored.take();
         let restored = restored.unwrap_or_else(|| task::restore(self.get_mut(), snapshot, is_initial));
-        self.note_restored(restored.as_ref().map(drop));
+        self.on_restored(restored.as_ref().map(drop));
         restored
     }
 
     /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
-    pub(in crate::node) fn exchange(&mut self, decoded: &mut Decoded) -> Result<bool, Unrestored> {
-        let is_taken = catch_panic(|| self.get_mut().exchange(decoded)).map_err(Unrestored::Panic);
+    pub(in crate::node) fn exchange(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
+        let is_taken = catch_panic(|| self.get_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
         if !matches!(is_taken, Ok(false)) {
-            self.note_restored(is_taken.as_ref().map(drop));
+            self.on_restored(is_taken.as_ref().map(drop));
         }
         is_taken
     }
 
-    fn note_restored(&mut self, restored: Result<(), &Unrestored>) {
+    fn on_restored(&mut self, restored: Result<(), &RestoreFailure>) {
         self.has_changed = restored.is_ok();
         self.is_replaced = restored.is_ok();
         match restored {
             Ok(()) => self.tap.restored(None),
-            Err(Unrestored::Error(error)) => self.tap.restored(Some(error)),
-            Err(Unrestored::Panic(panic)) => self.tap.restore_panicked(&panic.message),
+            Err(RestoreFailure::Error(error)) => self.tap.restored(Some(error)),
+            Err(RestoreFailure::Panic(panic)) => self.tap.restore_panicked(&panic.message),
         }
     }
 }

@@ -98,7 +98,7 @@ struct Running {
     kind: TaskKind,
     since: Instant,
     /// Time at which the node reports that it has not ended.
-    reports_at: Instant,
+    next_report_at: Instant,
 }
 
 /// The work that the state machine is doing, and the work that waits for it.
@@ -112,16 +112,16 @@ pub(super) struct Executor {
     query_bytes: usize,
     pub(super) repeated: Repeated,
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
-    debt: Duration,
+    read_time_debt: Duration,
     /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
     frozen: SortedMap<JobId, (RequestId, LogIndex)>,
     last_frozen: u64,
     /// A committed index that is not applied yet, and the time at which it could first have been.
-    pursued: Option<(LogIndex, Instant)>,
+    pending_index: Option<(LogIndex, Instant)>,
     /// The entries that this leader has searched for renewals, which need not wait.
     pub(super) lookahead: Lookahead,
     /// Time before which this node does not tell its leader again that it is behind.
-    notifies_at: Instant,
+    next_notification_at: Instant,
 }
 
 impl Executor {
@@ -131,15 +131,19 @@ impl Executor {
     }
 
     pub(super) fn begin(&mut self, now: Instant, kind: TaskKind) {
-        self.running = Some(Running { kind, since: now, reports_at: now + REPORT_INTERVAL });
+        self.running = Some(Running { kind, since: now, next_report_at: now + REPORT_INTERVAL });
     }
 
     /// Ends the task in progress. Returns it, with the time that it took.
     pub(super) fn end(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
         let Running { kind, since, .. } = self.running.take()?;
-        let took = now.saturating_since(since);
-        self.debt = if matches!(kind, TaskKind::ReadOnly(_)) { took } else { self.debt.saturating_sub(took) };
-        Some((kind, took))
+        let elapsed = now.saturating_since(since);
+        self.read_time_debt = if matches!(kind, TaskKind::ReadOnly(_)) {
+            elapsed
+        } else {
+            self.read_time_debt.saturating_sub(elapsed)
+        };
+        Some((kind, elapsed))
     }
 
     /// Returns whether the log may advance, as long as the state of the state machine stays the same.
@@ -148,33 +152,34 @@ impl Executor {
     }
 
     /// Chooses between commands and read-only calls, so that each get half of the time if both wait. A task
-    /// has at most `room` read-only calls.
-    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<TaskKind> {
-        if has_entries && (self.read_only_calls.is_empty() || room == 0 || !self.debt.is_zero()) {
+    /// has at most `capacity` read-only calls.
+    pub(super) fn choose(&mut self, has_entries: bool, capacity: usize) -> Option<TaskKind> {
+        if has_entries && (self.read_only_calls.is_empty() || capacity == 0 || !self.read_time_debt.is_zero())
+        {
             return Some(TaskKind::Apply);
         }
         let queued: Vec<Queued> =
-            core::iter::from_fn(|| self.pop()).take(room.min(READ_ONLY_CALLS_MAX)).collect();
+            core::iter::from_fn(|| self.pop()).take(capacity.min(READ_ONLY_CALLS_MAX)).collect();
         (!queued.is_empty()).then_some(TaskKind::ReadOnly(queued))
     }
 
     pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
-        self.note_queued(&call);
+        self.on_queued(&call);
         self.read_only_calls.push_back((now, id, call));
     }
 
     /// Takes back the read-only calls that a task has not reached.
     pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = Queued>) {
         for queued in queued.rev() {
-            self.note_queued(&queued.2);
+            self.on_queued(&queued.2);
             self.read_only_calls.push_front(queued);
         }
     }
 
-    fn note_queued(&mut self, call: &ReadOnlyCall) {
+    fn on_queued(&mut self, call: &ReadOnlyCall) {
         if let ReadOnlyCall::Query(query) = call {
             self.query_bytes += query.bytes.len();
-            self.repeated.note_queued(query);
+            self.repeated.on_queued(query);
         }
     }
 
@@ -182,7 +187,7 @@ impl Executor {
         let queued = self.read_only_calls.pop_front()?;
         if let (.., ReadOnlyCall::Query(query)) = &queued {
             self.query_bytes -= query.bytes.len();
-            self.repeated.note_taken(query);
+            self.repeated.on_dequeued(query);
         }
         Some(queued)
     }
@@ -199,7 +204,7 @@ impl Executor {
     }
 
     /// Returns the number of further queries that may run on frozen copies now.
-    pub(super) fn room_for_frozen(&self) -> usize {
+    pub(super) fn frozen_query_capacity(&self) -> usize {
         FROZEN_MAX.saturating_sub(self.frozen.len())
     }
 
@@ -224,10 +229,10 @@ impl Executor {
     }
 
     /// Measures how long committed entries wait. Returns whether some do.
-    pub(super) fn note_backlog(&mut self, cx: &Context) -> bool {
+    pub(super) fn track_backlog(&mut self, cx: &Context) -> bool {
         let applicable = cx.raft.as_ref().map(Raft::applicable).filter(|index| *index > cx.applied);
-        self.pursued.take_if(|(index, _)| *index <= cx.applied);
-        self.pursued = self.pursued.or(applicable.map(|index| (index, cx.now)));
+        self.pending_index.take_if(|(index, _)| *index <= cx.applied);
+        self.pending_index = self.pending_index.or(applicable.map(|index| (index, cx.now)));
         applicable.is_some()
     }
 
@@ -237,7 +242,7 @@ impl Executor {
     }
 
     fn waits_since(&self, cx: &Context) -> Option<Instant> {
-        self.pursued.filter(|(index, _)| *index > cx.applied).map(|(_, since)| since)
+        self.pending_index.filter(|(index, _)| *index > cx.applied).map(|(_, since)| since)
     }
 
     /// Returns whether a new command would wait for long: behind other entries, or behind a call that has not returned.
@@ -257,30 +262,32 @@ impl Executor {
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
-    fn notifies_at(&self, cx: &Context) -> Option<Instant> {
+    fn next_notification_at(&self, cx: &Context) -> Option<Instant> {
         let since = self.waits_since(cx).filter(|_| cx.leader().is_some() && !cx.leads())?;
-        Some(self.notifies_at.max(since + cx.election_timeout()))
+        Some(self.next_notification_at.max(since + cx.election_timeout()))
     }
 }
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let abandons_at = self.read_only_calls.front().map(|(since, ..)| *since + WAIT_MAX);
-        let reports_at = self.running.as_ref().map(|running| running.reports_at);
-        [abandons_at, reports_at, self.notifies_at(cx)].into_iter().flatten().min()
+        let abandon_at = self.read_only_calls.front().map(|(since, ..)| *since + WAIT_MAX);
+        let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
+        [abandon_at, next_report_at, self.next_notification_at(cx)].into_iter().flatten().min()
     }
 
     /// Reports a slow state machine to the operator and to the leader. The node abandons read-only calls after each timeout,
     /// because some of them belong to proposals.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if let Some(running) = self.running.as_mut().filter(|running| running.reports_at <= cx.now) {
-            running.reports_at = cx.now + REPORT_INTERVAL;
+        if let Some(running) = self.running.as_mut().filter(|running| running.next_report_at <= cx.now) {
+            running.next_report_at = cx.now + REPORT_INTERVAL;
             let applied = cx.applied;
             let duration = cx.now.saturating_since(running.since);
             cx.event(Event::StateMachineBusy { applied, duration });
         }
-        if let Some(leader) = cx.leader().filter(|_| self.notifies_at(cx).is_some_and(|due| due <= cx.now)) {
-            self.notifies_at = cx.now + cx.election_timeout() / 4;
+        if let Some(leader) =
+            cx.leader().filter(|_| self.next_notification_at(cx).is_some_and(|due| due <= cx.now))
+        {
+            self.next_notification_at = cx.now + cx.election_timeout() / 4;
             cx.send_to(leader, PeerMessage::Behind);
         }
     }
@@ -291,7 +298,7 @@ impl Part for Executor {
             self.push_back_unanswered(queued.into_iter());
         }
         for (id, _) in core::mem::take(&mut self.frozen).into_values() {
-            cx.refuse_request(id, Rejection::Halted);
+            cx.reject_request(id, Rejection::Halted);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::ReadOnlyCall;
-use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, Services, Unrestored};
+use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, QueryServices, RestoreFailure};
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{QueryContext, StateMachine};
@@ -28,7 +28,7 @@ pub(in crate::node) enum ExecutorTask {
     ReadOnly {
         read_only_calls: Vec<ReadOnlyCall>,
         context: QueryContext,
-        services: Services,
+        services: QueryServices,
         bytes_max: usize,
     },
     /// Hashes a small state.
@@ -44,14 +44,14 @@ pub(in crate::node) enum ExecutorTask {
 /// What the state machine has returned during a task, in the order of the calls of each kind.
 #[derive(Default)]
 pub(in crate::node) struct Results {
-    pub(super) changed: VecDeque<Result<Bytes, CallError>>,
+    pub(super) change_results: VecDeque<Result<Bytes, CallError>>,
     pub(super) progress: Option<Progress>,
-    pub(super) found: VecDeque<QueryOutcome>,
+    pub(super) query_outcomes: VecDeque<QueryOutcome>,
     pub(super) grows: VecDeque<bool>,
     pub(super) hashed: Option<HashOutcome>,
-    pub(super) copy: Option<calls::Copy>,
+    pub(super) copy: Option<calls::FrozenCopy>,
     pub(super) rows: Option<RowHasher>,
-    pub(super) restored: Option<Result<ClusterState, Unrestored>>,
+    pub(super) restored: Option<Result<ClusterState, RestoreFailure>>,
 }
 
 impl ExecutorTask {
@@ -64,8 +64,8 @@ impl ExecutorTask {
     ) -> usize {
         match self {
             ExecutorTask::Apply { dry_run, entries, watched } => {
-                let count = apply(machine, dry_run, &entries, &mut results.changed, continues);
-                if results.changed.back().is_some_and(Result::is_ok) {
+                let count = apply(machine, dry_run, &entries, &mut results.change_results, continues);
+                if results.change_results.back().is_some_and(Result::is_ok) {
                     results.progress = Some(calls::progress(machine, watched));
                 }
                 return count;
@@ -108,19 +108,19 @@ fn apply(
     machine: &mut dyn StateMachine,
     mut dry_run: DryRun,
     entries: &[Entry],
-    changed: &mut VecDeque<Result<Bytes, CallError>>,
+    change_results: &mut VecDeque<Result<Bytes, CallError>>,
     continues: &mut dyn FnMut() -> bool,
 ) -> usize {
     each_while(entries, continues, |entry| {
         let may_follow = dry_run.apply(entry, |context, effect| {
-            if changed.back().is_some_and(Result::is_err) {
+            if change_results.back().is_some_and(Result::is_err) {
                 return Bytes::new();
             }
             let result = calls::change(machine, context, effect);
-            changed.push_back(result.clone());
+            change_results.push_back(result.clone());
             result.unwrap_or_default()
         });
-        may_follow && changed.len() < CALLS_MAX && changed.back().is_none_or(Result::is_ok)
+        may_follow && change_results.len() < CALLS_MAX && change_results.back().is_none_or(Result::is_ok)
     })
 }
 
@@ -129,14 +129,14 @@ fn call_read_only(
     machine: &dyn StateMachine,
     call: &ReadOnlyCall,
     context: QueryContext,
-    services: Services,
+    services: QueryServices,
     results: &mut Results,
 ) -> usize {
     match call {
         ReadOnlyCall::Query(query) => {
-            let found = calls::query(machine, &query.within(context), &query.bytes, services);
-            let length = if let QueryOutcome::Answer(answer) = &found { answer.len() } else { 0 };
-            results.found.push_back(found);
+            let outcome = calls::query(machine, &query.within(context), &query.bytes, services);
+            let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
+            results.query_outcomes.push_back(outcome);
             length
         }
         ReadOnlyCall::Grows(submitted) => {
@@ -153,7 +153,7 @@ pub(super) fn restore(
     machine: &mut dyn StateMachine,
     snapshot: &[u8],
     is_initial: bool,
-) -> Result<ClusterState, Unrestored> {
-    let (cluster_state, state) = ClusterState::restore(snapshot).map_err(Unrestored::Error)?;
+) -> Result<ClusterState, RestoreFailure> {
+    let (cluster_state, state) = ClusterState::restore(snapshot).map_err(RestoreFailure::Error)?;
     calls::restore(machine, cluster_state.version(), state, is_initial).map(|()| cluster_state)
 }

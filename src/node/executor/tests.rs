@@ -423,7 +423,7 @@ fn timer_under_way_counts_against_the_window_of_a_database() {
     let before = last(&cluster);
     send(&mut cluster, leader, command("alarm"));
     cluster.settle();
-    while cluster.nodes[&leader].core.state.lease_timer.timers_under_way(&cluster.nodes[&leader].core.cx) == 0
+    while cluster.nodes[&leader].core.state.lease_timer.timers_in_flight(&cluster.nodes[&leader].core.cx) == 0
     {
         assert!(last(&cluster) < before + 100, "the alarm does not ring");
         execute(&mut cluster, &[1, 2, 3]);

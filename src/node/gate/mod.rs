@@ -76,9 +76,9 @@ pub(super) struct Released {
     /// Number of the last `Ready` that is durable.
     pub(super) ready: Option<ReadyNumber>,
     /// Whether a formation state was in the batch.
-    pub(super) standing: bool,
+    pub(super) has_formation_state: bool,
     /// Whether a record that names a snapshot was in the batch.
-    pub(super) snapshot: bool,
+    pub(super) has_snapshot: bool,
     /// Messages that depended on the batch.
     pub(super) outbound_messages: Vec<OutboundMessage>,
     /// Writes to partition logs that were in the batch.
@@ -90,8 +90,8 @@ pub(super) struct Released {
 struct Dependents {
     id: WriteId,
     ready: Option<ReadyNumber>,
-    standing: bool,
-    snapshot: bool,
+    has_formation_state: bool,
+    has_snapshot: bool,
     marks: Marks,
 }
 
@@ -100,7 +100,7 @@ struct Dependents {
 pub(super) struct Gate {
     open: WriteBatch,
     /// Everything that waits for the open batch.
-    open_waiting: Dependents,
+    open_dependents: Dependents,
     /// Whether the open batch must be written.
     must_write: bool,
     in_flight: Option<Dependents>,
@@ -110,11 +110,11 @@ pub(super) struct Gate {
     durable_ready: ReadyNumber,
     held: VecDeque<(WriteId, OutboundMessage)>,
     /// Time at which the write in flight was passed to the driver.
-    pub(super) write_began: Option<Instant>,
+    pub(super) write_started_at: Option<Instant>,
     /// Last entry of the Raft log, including the open batch.
     pub(super) log_end: Position,
     /// ID of the batch that a node which has halted still waits for.
-    last: Option<WriteId>,
+    final_batch: Option<WriteId>,
 }
 
 impl Gate {
@@ -123,15 +123,15 @@ impl Gate {
         let first = WriteId::new(1);
         Gate {
             open: WriteBatch { id: first, boot: Some(boot), ..WriteBatch::default() },
-            open_waiting: Dependents { id: first, ..Dependents::default() },
+            open_dependents: Dependents { id: first, ..Dependents::default() },
             must_write: true,
             in_flight: None,
             durable: None,
             durable_ready: ReadyNumber::default(),
             held: VecDeque::new(),
-            write_began: None,
+            write_started_at: None,
             log_end: Position::default(),
-            last: None,
+            final_batch: None,
         }
     }
 
@@ -143,7 +143,7 @@ impl Gate {
             self.open.compact = None;
             self.log_end = snapshot.at;
             self.open.snapshot = Some(snapshot);
-            self.open_waiting.snapshot = true;
+            self.open_dependents.has_snapshot = true;
         }
         if let Some(first) = persist.entries.first() {
             // New entries replace those from the same index on, in an unwritten batch as in the log itself.
@@ -154,7 +154,7 @@ impl Gate {
         self.open.hard_state = persist.hard_state.or(self.open.hard_state);
         self.must_write |= persist.must_sync;
         if self.must_write {
-            self.open_waiting.ready = Some(number);
+            self.open_dependents.ready = Some(number);
         } else if let Some(in_flight) = &mut self.in_flight {
             in_flight.ready = Some(number);
         } else {
@@ -165,25 +165,25 @@ impl Gate {
     }
 
     /// Adds the formation state that a node starts with to its first batch. No message depends on it.
-    pub(super) fn begin_with(&mut self, standing: formation::FormationState) {
-        self.open.standing = Some(standing);
+    pub(super) fn begin_with(&mut self, formation_state: formation::FormationState) {
+        self.open.standing = Some(formation_state);
     }
 
     /// Adds the state that a node continues with after a forced recovery to its first batch. No message depends on
     /// it.
-    pub(super) fn begin_anew(&mut self, first: &crate::raft::Recovered) {
+    pub(super) fn begin_after_recovery(&mut self, first: &crate::raft::Recovered) {
         self.open.snapshot = Some(first.snapshot.clone());
         self.open.hard_state = Some(first.hard_state);
     }
 
     /// Adds a new formation state to the open batch and, when the node becomes a member, its first Raft state.
-    pub(super) fn record(&mut self, standing: formation::FormationState, birth: Option<Persist>) {
-        self.open.standing = Some(standing);
-        self.open_waiting.standing = true;
+    pub(super) fn record(&mut self, formation_state: formation::FormationState, birth: Option<Persist>) {
+        self.open.standing = Some(formation_state);
+        self.open_dependents.has_formation_state = true;
         self.must_write = true;
         if let Some(birth) = birth {
             self.open.snapshot = birth.snapshot;
-            self.open_waiting.snapshot = true;
+            self.open_dependents.has_snapshot = true;
             self.open.hard_state = birth.hard_state;
         }
     }
@@ -193,26 +193,26 @@ impl Gate {
     pub(super) fn compact(&mut self, snapshot: Snapshot) {
         self.open.entries.retain(|entry| entry.at.index > snapshot.at.index);
         self.open.compact = Some(snapshot);
-        self.open_waiting.snapshot = true;
+        self.open_dependents.has_snapshot = true;
         self.must_write = true;
     }
 
     /// Ends the log with a mark. The open batch is the last one of this process.
-    pub(super) fn end_with(&mut self, mark: Bytes) {
+    pub(super) fn append_final_mark(&mut self, mark: Bytes) {
         let at = Position { index: self.log_end.index.next(), ..self.log_end };
         self.open.entries.push(Entry::of_command(at, mark));
-        self.last = Some(self.open.id);
+        self.final_batch = Some(self.open.id);
         self.must_write = true;
     }
 
     /// Checks whether that batch is still on its way to the disk.
-    pub(super) fn awaits_last(&self) -> bool {
-        self.last.is_some_and(|last| self.durable < Some(last))
+    pub(super) fn awaits_final_batch(&self) -> bool {
+        self.final_batch.is_some_and(|last| self.durable < Some(last))
     }
 
     /// Stops waiting for it, because the disk has failed.
-    pub(super) fn give_up_last(&mut self) {
-        self.last = None;
+    pub(super) fn abandon_final_batch(&mut self) {
+        self.final_batch = None;
     }
 
     /// Adds a change of a partition's log to the open batch.
@@ -272,7 +272,7 @@ impl Gate {
     /// Adds the commit offsets of partition logs, and the marks that the replicas get back when the batch is durable.
     pub(super) fn close_logs(&mut self, committed: Vec<Change>, marks: Marks) {
         self.open.logs.extend(committed);
-        self.open_waiting.marks = marks;
+        self.open_dependents.marks = marks;
     }
 
     /// Takes the open batch if it must be written and nothing is in flight.
@@ -282,8 +282,8 @@ impl Gate {
         }
         let id = self.open.id.next();
         let next = WriteBatch { id, ..WriteBatch::default() };
-        let next_waiting = Dependents { id, ..Dependents::default() };
-        self.in_flight = Some(core::mem::replace(&mut self.open_waiting, next_waiting));
+        let next_dependents = Dependents { id, ..Dependents::default() };
+        self.in_flight = Some(core::mem::replace(&mut self.open_dependents, next_dependents));
         self.must_write = false;
         Some(core::mem::replace(&mut self.open, next))
     }
@@ -298,10 +298,11 @@ impl Gate {
         assert_eq!(done.id, id, "batches become durable in order");
         self.durable = Some(id);
         self.durable_ready = done.ready.unwrap_or(self.durable_ready).max(self.durable_ready);
-        let waited = self.held.iter().take_while(|(until, _)| *until <= id).count();
-        let outbound_messages = without_superseded(self.held.drain(..waited).map(|(_, outbound)| outbound));
-        let Dependents { ready, standing, snapshot, marks, .. } = done;
-        Released { ready, standing, snapshot, outbound_messages, marks }
+        let released_count = self.held.iter().take_while(|(until, _)| *until <= id).count();
+        let outbound_messages =
+            without_superseded(self.held.drain(..released_count).map(|(_, outbound)| outbound));
+        let Dependents { ready, has_formation_state, has_snapshot, marks, .. } = done;
+        Released { ready, has_formation_state, has_snapshot, outbound_messages, marks }
     }
 
     /// Checks whether the boot number is durable, so that messages may leave.
@@ -352,7 +353,7 @@ pub(super) fn birth(snapshot: Snapshot) -> Persist {
 }
 
 /// Builds the first durable Raft state of a node that joins an existing cluster.
-pub(super) fn first_of(first: &crate::raft::Recovered) -> Persist {
+pub(super) fn first_state_of_joiner(first: &crate::raft::Recovered) -> Persist {
     let snapshot = Some(first.snapshot.clone());
     let hard_state = Some(first.hard_state);
     Persist { snapshot, hard_state, must_sync: true, ..Persist::default() }

@@ -31,7 +31,7 @@ use crate::swim::State;
 /// Reviews without a message after which a peer is probed.
 const QUIET_REVIEWS: u32 = 3;
 /// Reviews after which a fault of a connection, or a lagging follower, is a problem.
-const PATIENCE_REVIEWS: u32 = 10;
+const PROBLEM_AFTER_REVIEWS: u32 = 10;
 /// Reviews in which a disconnected peer must be heard before the fault counts as one-way. A peer that stops or restarts is
 /// heard without a connection, too, but only briefly.
 const ONE_WAY_REVIEWS: u32 = 5;
@@ -45,14 +45,14 @@ const GOSSIP_PERIODS: u32 = 15;
 /// What a node has observed about its disk and its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Diagnosis {
-    reviews_at: Instant,
+    next_review_at: Instant,
     /// Durations of the last writes, the latest first.
-    writes: [Duration; 3],
+    write_times: [Duration; 3],
     /// Time at which the last one has completed.
-    written_at: Instant,
+    last_write_at: Instant,
     peers: SortedMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
-    unready: u32,
+    unready_reviews: u32,
     /// Reviews for which each member has been suspended.
     suspended: SortedMap<NodeId, u32>,
     problems: Vec<Problem>,
@@ -62,15 +62,15 @@ pub(in crate::node) struct Diagnosis {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Symptoms {
     is_heard: bool,
-    silent: u32,
-    connected: u32,
-    disconnected: u32,
+    silent_reviews: u32,
+    connected_reviews: u32,
+    disconnected_reviews: u32,
     /// Reviews with a message, but without a connection. They need not be consecutive, but a long silence resets them.
-    one_way: u32,
+    one_way_reviews: u32,
     /// The peer's gossip address, and the time since which it is known to gossip there without being heard.
-    unheard_at: Option<(SocketAddr, Instant)>,
+    gossip_silence: Option<(SocketAddr, Instant)>,
     /// A committed index that the follower lacks, and the reviews for which it has.
-    lacks: Option<(LogIndex, u32)>,
+    missing_index: Option<(LogIndex, u32)>,
 }
 
 impl Diagnosis {
@@ -85,37 +85,37 @@ impl Diagnosis {
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn write_time(&self, cx: &Context) -> Duration {
-        self.writes[0].max(cx.write_time().unwrap_or_default())
+        self.write_times[0].max(cx.write_time().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn sync_time(&self, cx: &Context) -> Duration {
-        self.writes.into_iter().min().max(cx.write_time()).unwrap_or_default()
+        self.write_times.into_iter().min().max(cx.write_time()).unwrap_or_default()
     }
 
     /// Records that the write in flight has completed.
-    pub(in crate::node) fn note_written(&mut self, cx: &Context) {
-        self.writes.rotate_right(1);
-        self.writes[0] = cx.write_time().unwrap_or_default();
-        self.written_at = cx.now;
+    pub(in crate::node) fn record_write(&mut self, cx: &Context) {
+        self.write_times.rotate_right(1);
+        self.write_times[0] = cx.write_time().unwrap_or_default();
+        self.last_write_at = cx.now;
     }
 
     /// Records that a message of a peer has arrived.
-    pub(in crate::node) fn hear(&mut self, from: NodeId) {
+    pub(in crate::node) fn record_message(&mut self, from: NodeId) {
         if let Some(symptoms) = self.peers.get_mut(&from) {
             symptoms.is_heard = true;
         }
     }
 
     /// Records that a peer gossips at `address`, and does not consider this node alive.
-    pub(in crate::node) fn note_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
+    pub(in crate::node) fn on_gossip_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
         if cx.links.reached_at(from).is_some() || cx.is_member(from) {
-            self.peers.entry(from).or_default().note_unheard(address, cx.now);
+            self.peers.entry(from).or_default().record_gossip_silence(address, cx.now);
         }
     }
 
     pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
-        self.reviews_at <= cx.now
+        self.next_review_at <= cx.now
     }
 
     /// Updates the problems, and reports the changes. Other parts have found `others`.
@@ -125,42 +125,44 @@ impl Diagnosis {
         ready: Result<(), NotReady>,
         others: impl Iterator<Item = Problem>,
     ) {
-        self.reviews_at = cx.now.next_period(cx.election_timeout());
-        if self.written_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
-            self.writes[1..].fill(Duration::ZERO);
+        self.next_review_at = cx.now.next_period(cx.election_timeout());
+        if self.last_write_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
+            self.write_times[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
-        self.unready = if ready.is_ok() { 0 } else { self.unready.saturating_add(1) };
+        self.unready_reviews = if ready.is_ok() { 0 } else { self.unready_reviews.saturating_add(1) };
         let suspended = cx.membership().into_iter().flat_map(|members| members.suspended().keys());
         let count =
             |node: &NodeId| (*node, self.suspended.get(node).map_or(0, |reviews| reviews.saturating_add(1)));
         self.suspended = suspended.map(count).collect();
-        let mut found =
+        let mut problems =
             Vec::from_iter(self.disk_problem(cx).into_iter().chain(others).chain(cx.database.problems()));
-        let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PATIENCE_REVIEWS);
-        found.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
+        let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PROBLEM_AFTER_REVIEWS);
+        problems.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
         if !cx.is_stalled() {
-            found.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
-            found.extend(ready.err().filter(|_| self.unready >= UNREADY_REVIEWS).map(Problem::NotReady));
+            problems.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
+            problems.extend(
+                ready.err().filter(|_| self.unready_reviews >= UNREADY_REVIEWS).map(Problem::NotReady),
+            );
         }
         let subjects = |all: &[Problem]| -> BTreeSet<_> { all.iter().map(subject).collect() };
         let before = subjects(&self.problems);
-        let after = subjects(&found);
+        let after = subjects(&problems);
         for ended in self.problems.drain(..).filter(|problem| !after.contains(&subject(problem))) {
             cx.event(Event::ProblemEnded(ended));
         }
-        for new in found.iter().filter(|problem| !before.contains(&subject(problem))) {
+        for new in problems.iter().filter(|problem| !before.contains(&subject(problem))) {
             cx.event(Event::Problem(new.clone()));
         }
-        self.problems = found;
+        self.problems = problems;
     }
 
     fn disk_problem(&self, cx: &Context) -> Option<Problem> {
         if cx.is_stalled() {
             return cx.write_time().map(Problem::DiskHung);
         }
-        let fastest = self.writes.into_iter().min()?;
+        let fastest = self.write_times.into_iter().min()?;
         is_disk_slow(fastest, &cx.config.timing).then_some(Problem::DiskSlow(fastest))
     }
 
@@ -175,24 +177,25 @@ impl Diagnosis {
             let symptoms = self.peers.entry(node).or_default();
             symptoms.observe(reached.contains(&node), cx.can_send());
             match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
-                _ if symptoms.disconnected > 1 => symptoms.unheard_at = None,
-                Some(member) if member.state.is_live() => symptoms.unheard_at = None,
+                _ if symptoms.disconnected_reviews > 1 => symptoms.gossip_silence = None,
+                Some(member) if member.state.is_live() => symptoms.gossip_silence = None,
                 Some(member) if member.state == State::Dead => {
-                    symptoms.note_unheard(member.record.address, cx.now)
+                    symptoms.record_gossip_silence(member.record.address, cx.now)
                 }
                 Some(_) | None => {}
             }
-            if symptoms.connected > 0 && symptoms.silent >= QUIET_REVIEWS {
+            if symptoms.connected_reviews > 0 && symptoms.silent_reviews >= QUIET_REVIEWS {
                 send_probe(cx, node);
             }
         }
         let Some(raft) = cx.raft.as_ref().filter(|_| cx.leads()) else { return };
         for Progress { node, matched, .. } in raft.progress() {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
-            let is_there = symptoms.connected > 0 && symptoms.silent <= QUIET_REVIEWS;
-            let earlier = symptoms.lacks.filter(|(index, _)| matched < *index);
+            let is_responsive = symptoms.connected_reviews > 0 && symptoms.silent_reviews <= QUIET_REVIEWS;
+            let earlier = symptoms.missing_index.filter(|(index, _)| matched < *index);
             let (index, reviews) = earlier.unwrap_or((raft.indexes().commit, 0));
-            symptoms.lacks = (is_there && matched < index).then_some((index, reviews.saturating_add(1)));
+            symptoms.missing_index =
+                (is_responsive && matched < index).then_some((index, reviews.saturating_add(1)));
         }
     }
 }
@@ -205,18 +208,18 @@ fn subject(problem: &Problem) -> (&'static str, Option<NodeId>) {
 impl Symptoms {
     fn observe(&mut self, is_connected: bool, can_send: bool) {
         let count = |reviews: u32, holds: bool| if holds { reviews.saturating_add(1) } else { 0 };
-        self.silent = count(self.silent, !core::mem::take(&mut self.is_heard));
-        self.connected = count(self.connected, is_connected && can_send);
-        self.disconnected = count(self.disconnected, !is_connected);
-        if is_connected || self.silent >= PATIENCE_REVIEWS {
-            self.one_way = 0;
-        } else if self.silent == 0 {
-            self.one_way = self.one_way.saturating_add(1);
+        self.silent_reviews = count(self.silent_reviews, !core::mem::take(&mut self.is_heard));
+        self.connected_reviews = count(self.connected_reviews, is_connected && can_send);
+        self.disconnected_reviews = count(self.disconnected_reviews, !is_connected);
+        if is_connected || self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
+            self.one_way_reviews = 0;
+        } else if self.silent_reviews == 0 {
+            self.one_way_reviews = self.one_way_reviews.saturating_add(1);
         }
     }
 
-    fn note_unheard(&mut self, address: SocketAddr, now: Instant) {
-        self.unheard_at = Some((address, self.unheard_at.map_or(now, |(_, since)| since)));
+    fn record_gossip_silence(&mut self, address: SocketAddr, now: Instant) {
+        self.gossip_silence = Some((address, self.gossip_silence.map_or(now, |(_, since)| since)));
     }
 
     fn problems(&self, cx: &Context, node: NodeId) -> impl Iterator<Item = Problem> {
@@ -226,12 +229,12 @@ impl Symptoms {
     }
 
     fn connection_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        if self.connected.min(self.silent) >= PATIENCE_REVIEWS {
+        if self.connected_reviews.min(self.silent_reviews) >= PROBLEM_AFTER_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
-        let is_heard = self.one_way >= ONE_WAY_REVIEWS;
+        let is_heard = self.one_way_reviews >= ONE_WAY_REVIEWS;
         let is_needed = is_heard || cx.is_member(node);
-        if self.disconnected < PATIENCE_REVIEWS || !is_needed {
+        if self.disconnected_reviews < PROBLEM_AFTER_REVIEWS || !is_needed {
             return None;
         }
         let address = cx.links.temporary_address(node).cloned().or_else(|| cx.address_of(node))?;
@@ -239,15 +242,15 @@ impl Symptoms {
     }
 
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        let ((address, since), gossip) = self.unheard_at.zip(cx.config.gossip.as_ref())?;
-        let has_lasted = self.connected >= PATIENCE_REVIEWS
-            && self.silent < PATIENCE_REVIEWS
+        let ((address, since), gossip) = self.gossip_silence.zip(cx.config.gossip.as_ref())?;
+        let has_lasted = self.connected_reviews >= PROBLEM_AFTER_REVIEWS
+            && self.silent_reviews < PROBLEM_AFTER_REVIEWS
             && since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
         has_lasted.then_some(Problem::GossipBlocked { node, address })
     }
 
     fn lag(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        self.lacks.filter(|(_, reviews)| *reviews >= PATIENCE_REVIEWS)?;
+        self.missing_index.filter(|(_, reviews)| *reviews >= PROBLEM_AFTER_REVIEWS)?;
         let raft = cx.raft.as_ref()?;
         let matched = raft.progress().into_iter().find(|progress| progress.node == node)?.matched;
         let entries = raft.indexes().commit.value().saturating_sub(matched.value());
@@ -257,16 +260,16 @@ impl Symptoms {
 
 impl Part for Diagnosis {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        Some(self.reviews_at)
+        Some(self.next_review_at)
     }
 
     /// Does nothing: the review needs the readiness, so the node calls it after all parts have run.
     fn handle_timeout(&mut self, _: &mut Context) {}
 
     /// Forgets the lag of the followers, which only a leader knows.
-    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+    fn handle_soft_state_change(&mut self, _: &mut Context, _: SoftState) {
         for symptoms in self.peers.values_mut() {
-            symptoms.lacks = None;
+            symptoms.missing_index = None;
         }
     }
 }
@@ -286,7 +289,7 @@ mod tests {
         for state in [LinkState::Up { node: id(2) }, LinkState::Down { reason: "closed".to_owned() }] {
             node.handle(node.core.cx.now, Input::Link { name: "node2:9093".parse().unwrap(), state });
         }
-        for review in 0..2 * PATIENCE_REVIEWS {
+        for review in 0..2 * PROBLEM_AFTER_REVIEWS {
             if is_heard_in_review(review) {
                 let refusal = Verdict { granted: false, commit: Position::default() };
                 hear(&mut node, 1, Body::PreVoteResponse(refusal));

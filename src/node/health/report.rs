@@ -67,14 +67,14 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn halted(&self) -> Option<&Halt> {
-        self.halted.as_ref().filter(|_| !self.cx.gate.awaits_last())
+        self.halted.as_ref().filter(|_| !self.cx.gate.awaits_final_batch())
     }
 
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
         let State { forwards, leaving, proposals, tracker, .. } = &self.state;
         let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
-        let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
+        let has_answered = proposals.in_flight() == 0 && forwards.waiting() == 0;
         leaving.since.is_some()
             && has_answered
             && self.state.lease_timer.is_durable(cx)

@@ -3,7 +3,7 @@
 //! Each input or timeout begins a *drain*, whose outputs come in this order:
 //!
 //! ```text
-//!   dials, lineage, wall clock, free space, tidying ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job, violated duties ─► Stop
+//!   dials, lineage, wall clock, free space, maintenance ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job, violated duties ─► Stop
 //! ```
 //!
 //! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
@@ -14,15 +14,15 @@ use core::time::Duration;
 
 use super::input::{Content, NodeInput};
 use super::job::{JobWork, NodeJob};
+use super::maintenance::{MaintenanceSchedule, StoreMaintenance};
 use super::opaque::OpaqueMessage;
 use super::output::NodeOutput;
 use super::receipt::{Receipt, WorkKind};
 use super::store_task::{StoreOperation, StoreTask};
-use super::tidying::{StoreMaintenance, Tidying};
 use super::watchdog::Watchdog;
 use crate::base::id::PeerName;
 use crate::base::time::Instant;
-use crate::node::compat::stamp::Stamped;
+use crate::node::compat::stamp::MessageWithLineage;
 use crate::node::context::work::Work;
 use crate::node::protocol::{Incoming, LocalInput, Requester};
 use crate::node::{BackgroundJob, Core, Output, compat};
@@ -30,7 +30,7 @@ use crate::node::{BackgroundJob, Core, Output, compat};
 /// Interval at which the node asks for the wall-clock time.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a full disk is checked for free space.
-const ROOM_INTERVAL: Duration = Duration::from_secs(2);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum duration of a graceful shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time by which it is extended while callers wait for committed commands.
@@ -45,16 +45,16 @@ pub(super) struct Duties {
     /// Revision of the last policy that was returned.
     policy: Option<u64>,
     is_lineage_reported: bool,
-    reads_wall_clock_at: Instant,
-    checks_room_at: Instant,
-    tidying: Tidying,
+    next_wall_clock_read_at: Instant,
+    next_space_check_at: Instant,
+    maintenance: MaintenanceSchedule,
     /// Number of tasks so far, apart from reads.
     changes: u64,
     /// Whether the store has detached a saver, so that saving a snapshot is a job.
     has_saver: bool,
     watchdog: Watchdog,
     /// Start of the graceful shutdown for which there was no `Stop` yet.
-    leaves_since: Option<Instant>,
+    shutdown_started_at: Option<Instant>,
     is_halt_reported: bool,
 }
 
@@ -75,13 +75,13 @@ impl Duties {
             undialed: node.cx.config.peers.iter().rev().cloned().collect(),
             policy: None,
             is_lineage_reported: false,
-            reads_wall_clock_at: node.cx.now,
-            checks_room_at: node.cx.now,
-            tidying: Tidying::default(),
+            next_wall_clock_read_at: node.cx.now,
+            next_space_check_at: node.cx.now,
+            maintenance: MaintenanceSchedule::default(),
             changes: 0,
             has_saver: false,
             watchdog: Watchdog::new(node.cx.config.id, node.cx.config.peers.clone()),
-            leaves_since: None,
+            shutdown_started_at: None,
             is_halt_reported: false,
         }
     }
@@ -97,15 +97,15 @@ impl Duties {
         };
         self.phase = Phase::Readings;
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
-            self.watchdog.note_request(*id);
+            self.watchdog.record_request(*id);
         } else if let Incoming::Local(input) = &incoming {
-            self.note_local(now, input);
+            self.on_local_input(now, input);
         }
         node.step(now, incoming);
     }
 
     pub(super) fn detach_maintenance(&mut self) -> StoreMaintenance {
-        self.tidying.is_detached = true;
+        self.maintenance.is_detached = true;
         StoreMaintenance(self.watchdog.origin())
     }
 
@@ -117,18 +117,18 @@ impl Duties {
     fn accept(&mut self, now: Instant, receipt: &Receipt) -> bool {
         let is_own = self.watchdog.accept(receipt);
         if is_own && receipt.kind == WorkKind::Task {
-            self.has_saver |= receipt.findings.has_saver;
-            self.tidying.note_ended(now, receipt.findings.is_tidy);
+            self.has_saver |= receipt.task_report.has_saver;
+            self.maintenance.on_task_ended(now, receipt.task_report.is_tidy);
         }
         is_own
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern only the node")]
-    fn note_local(&mut self, now: Instant, input: &LocalInput) {
+    fn on_local_input(&mut self, now: Instant, input: &LocalInput) {
         match input {
-            LocalInput::Leave => _ = self.leaves_since.get_or_insert(now),
-            LocalInput::Link { name, .. } => self.watchdog.note_link(name),
-            LocalInput::WallClock(_) => self.watchdog.note_wall_clock(),
+            LocalInput::Leave => _ = self.shutdown_started_at.get_or_insert(now),
+            LocalInput::Link { name, .. } => self.watchdog.check_link(name),
+            LocalInput::WallClock(_) => self.watchdog.on_wall_clock(),
             _ => {}
         }
     }
@@ -142,9 +142,13 @@ impl Duties {
         if node.halted().is_some() {
             return None;
         }
-        let others =
-            [node.next_deadline(), self.checks_room_at(node), self.tidying.deadline(), self.leaves_at(node)];
-        Some(others.into_iter().flatten().fold(self.reads_wall_clock_at, Instant::min))
+        let others = [
+            node.next_deadline(),
+            self.next_space_check_at(node),
+            self.maintenance.deadline(),
+            self.shutdown_deadline(node),
+        ];
+        Some(others.into_iter().flatten().fold(self.next_wall_clock_read_at, Instant::min))
     }
 
     pub(super) fn poll(
@@ -204,16 +208,16 @@ impl Duties {
             return Some(NodeOutput::Lineage(lineage));
         }
         let now = node.cx.now;
-        if self.reads_wall_clock_at <= now {
-            self.reads_wall_clock_at = now + WALL_CLOCK_INTERVAL;
-            self.watchdog.note_reading();
+        if self.next_wall_clock_read_at <= now {
+            self.next_wall_clock_read_at = now + WALL_CLOCK_INTERVAL;
+            self.watchdog.on_wall_clock_requested();
             return Some(NodeOutput::ReadWallClock);
         }
-        if self.checks_room_at(node).is_some_and(|due| due <= now) {
-            self.checks_room_at = now + ROOM_INTERVAL;
+        if self.next_space_check_at(node).is_some_and(|due| due <= now) {
+            self.next_space_check_at = now + SPACE_CHECK_INTERVAL;
             return Some(self.store(StoreOperation::CheckRoom));
         }
-        if self.tidying.deadline().is_some_and(|due| due <= now) {
+        if self.maintenance.deadline().is_some_and(|due| due <= now) {
             return Some(self.store(StoreOperation::Tidy));
         }
         None
@@ -224,7 +228,7 @@ impl Duties {
     }
 
     pub(super) fn task(&mut self, operation: StoreOperation) -> StoreTask {
-        self.tidying.note_begun();
+        self.maintenance.on_task_started();
         let task = StoreTask { operation, after: self.changes, receipt: self.watchdog.issue(WorkKind::Task) };
         self.changes += u64::from(!task.is_read());
         task
@@ -251,16 +255,16 @@ impl Duties {
                 NodeOutput::Job(self.job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
-                let stamp = node.cx.stamp().map(|lineage| (node.cx.config.id, lineage));
-                NodeOutput::Send { to, message: OpaqueMessage(Stamped { stamp, message }) }
+                let stamp = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
+                NodeOutput::Send { to, message: OpaqueMessage(MessageWithLineage { stamp, message }) }
             }
             Output::Dial(name) => {
-                self.watchdog.note_dial(&name);
+                self.watchdog.record_dial(&name);
                 NodeOutput::Dial(name)
             }
             Output::HangUp(name) => NodeOutput::HangUp(name),
             Output::Reply { id, reply } => {
-                self.watchdog.note_reply(id);
+                self.watchdog.record_reply(id);
                 NodeOutput::Reply { id, reply: reply.into() }
             }
             Output::Gossip(output) => NodeOutput::Gossip(output),
@@ -284,20 +288,20 @@ impl Duties {
             let is_reported = core::mem::replace(&mut self.is_halt_reported, true);
             return (!is_reported).then(|| NodeOutput::Stop(Err(halt.clone())));
         }
-        if node.cx.now < self.leaves_at(node)? && !node.has_left() {
+        if node.cx.now < self.shutdown_deadline(node)? && !node.has_left() {
             return None;
         }
-        self.leaves_since = None;
+        self.shutdown_started_at = None;
         Some(NodeOutput::Stop(Ok(())))
     }
 
-    fn checks_room_at(&self, node: &Core<'_>) -> Option<Instant> {
-        node.accepts_only_deletions().then_some(self.checks_room_at)
+    fn next_space_check_at(&self, node: &Core<'_>) -> Option<Instant> {
+        node.accepts_only_deletions().then_some(self.next_space_check_at)
     }
 
     /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.
-    fn leaves_at(&self, node: &Core<'_>) -> Option<Instant> {
-        let since = self.leaves_since?;
+    fn shutdown_deadline(&self, node: &Core<'_>) -> Option<Instant> {
+        let since = self.shutdown_started_at?;
         let extension = if node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
         Some(since + LEAVE_TIMEOUT + extension)
     }

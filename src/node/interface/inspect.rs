@@ -150,7 +150,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     #[doc(alias("role", "leader", "soft_state"))]
     pub fn standing(&self) -> Option<raft::SoftState> {
-        self.core.cx.standing()
+        self.core.cx.soft_state()
     }
 
     /// Returns the Raft membership, or `None` until the node belongs to a cluster.

@@ -53,7 +53,7 @@ impl NodeJob {
                 }
             },
             JobWork::SaveSnapshot(snapshot) => {
-                saved(store.perform(|| Ok(store.save_beside(&snapshot))).flatten())
+                saved(store.perform(|| Ok(store.save_detached(&snapshot))).flatten())
             }
             JobWork::Background(job) => job.run_or_fail(continues),
         });

@@ -9,7 +9,7 @@
 //! | `erased_store` | Any store as a trait object |
 //! | `store_guard` | The rule that the first error of a store is final, and its saver of snapshots |
 //! | `receipt`, `watchdog` | Following tasks and jobs, and reporting the mistakes of a driver |
-//! | `tidying` | The schedule of the store's maintenance |
+//! | `maintenance` | The schedule of the store's maintenance |
 //! | `released` | The first interface, [`Node`](super::Node) as a `Machine` |
 //! | `inspect` | The read-only methods, which both have |
 //! | `offload` | The methods that move the calls of the state machine into jobs |
@@ -20,6 +20,7 @@ pub(super) mod input;
 mod inspect;
 pub(super) mod job;
 pub(super) mod machine;
+pub(super) mod maintenance;
 pub(super) mod memory;
 mod offload;
 pub(super) mod opaque;
@@ -29,7 +30,6 @@ mod released;
 pub(super) mod storage;
 pub(super) mod store_guard;
 pub(super) mod store_task;
-pub(super) mod tidying;
 pub(super) mod timing;
 mod watchdog;
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec::{self, CodecError};
-use crate::node::compat::stamp::Stamped;
+use crate::node::compat::stamp::MessageWithLineage;
 use crate::node::{Lane, Message, Reply, Request};
 
 /// Defines an opaque value around a type that has the encoding of a released one.
@@ -46,7 +46,7 @@ opaque! {
     ///
     /// From feature level 7, it has the lineage of its sender, by which the recipient tells a member from a node of another
     /// cluster with the same ID. A conversion to [`Message`] drops that.
-    OpaqueMessage(Stamped) from Message
+    OpaqueMessage(MessageWithLineage) from Message
 }
 
 opaque! {

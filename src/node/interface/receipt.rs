@@ -29,12 +29,12 @@ pub(super) struct Receipt {
     pub(super) origin: Arc<Origin>,
     pub(super) number: u64,
     pub(super) kind: WorkKind,
-    pub(super) findings: Findings,
+    pub(super) task_report: TaskReport,
 }
 
 /// What a task tells the [`NodeMachine`](crate::node::NodeMachine), beside its result for the node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct TaskReport {
     pub(super) is_out_of_order: bool,
     pub(super) has_saver: bool,
     /// Whether the store needs no maintenance, if the task has changed that.

@@ -45,7 +45,7 @@ impl StoreGuard {
     }
 
     /// Saves a snapshot with the detached saver.
-    pub(crate) fn save_beside(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    pub(crate) fn save_detached(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.with_saver(|saver| {
             saver.as_mut().ok_or_else(|| failed("it is closed".to_owned()))?.save(snapshot)
         })

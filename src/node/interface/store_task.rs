@@ -58,8 +58,8 @@ impl StoreTask {
     }
 
     fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
-        let mut findings = self.receipt.findings;
-        findings.is_out_of_order = !self.receipt.origin.begin_task(self.after, self.is_read());
+        let mut task_report = self.receipt.task_report;
+        task_report.is_out_of_order = !self.receipt.origin.begin_task(self.after, self.is_read());
         let guard = &self.receipt.origin.store;
         let result = self.receipt.during(|| {
             if matches!(self.operation, StoreOperation::Finish) {
@@ -67,8 +67,8 @@ impl StoreTask {
                 return Ok(None);
             }
             guard.perform(|| {
-                findings.has_saver = guard.detach_saver(storage);
-                self.perform(storage, findings.has_saver, &mut findings.is_tidy)
+                task_report.has_saver = guard.detach_saver(storage);
+                self.perform(storage, task_report.has_saver, &mut task_report.is_tidy)
             })
         });
         let input = result.unwrap_or_else(|error| {
@@ -79,7 +79,7 @@ impl StoreTask {
             };
             Some(Input::WriteFailed { id, reason: error.to_string() })
         });
-        self.receipt.findings = findings;
+        self.receipt.task_report = task_report;
         NodeInput::result(self.receipt, input)
     }
 
@@ -101,7 +101,7 @@ impl StoreTask {
                 Ok(batches) => Input::Read { id: *id, batches },
                 Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
             }),
-            StoreOperation::Save(snapshot) if has_saver => Some(saved(origin.store.save_beside(snapshot))),
+            StoreOperation::Save(snapshot) if has_saver => Some(saved(origin.store.save_detached(snapshot))),
             StoreOperation::Save(snapshot) => Some(saved(storage.save(snapshot))),
             StoreOperation::Upkeep(task) => {
                 let result = storage.upkeep(task)?;
@@ -124,7 +124,7 @@ impl StoreTask {
     /// The returned input tells the node not to wait for another one.
     #[cfg(feature = "driver-core")]
     pub(crate) fn open_for_disk(mut self) -> (StoreOperation, NodeInput) {
-        self.receipt.findings.is_tidy = Some(true);
+        self.receipt.task_report.is_tidy = Some(true);
         (self.operation, NodeInput::result(self.receipt, None))
     }
 }

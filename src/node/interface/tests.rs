@@ -587,8 +587,8 @@ fn slow_work_is_no_violation() {
     let _queued = watchdog.issue(WorkKind::Job);
     running.during(|| {
         for _ in 0..10 {
-            watchdog.note_reading();
-            watchdog.note_wall_clock();
+            watchdog.on_wall_clock_requested();
+            watchdog.on_wall_clock();
         }
     });
     assert_eq!(watchdog.poll(), None);

@@ -5,14 +5,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::receipt::{Findings, Origin, Receipt, WorkKind};
+use super::receipt::{Origin, Receipt, TaskReport, WorkKind};
 use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Event;
 use crate::node::compat::ids::is_reserved;
 
 /// Number of readings of the wall clock, 10 s apart, after which a result is overdue. A pause counts as only one.
-const PATIENCE: u8 = 4;
+const OVERDUE_AFTER_READINGS: u8 = 4;
 
 /// A duty, with its number in the guide.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,7 +80,7 @@ impl Watchdog {
         self.last_number += 1;
         let number = self.last_number;
         self.outstanding.push_back(Outstanding { number, kind, idle_readings: 0 });
-        Receipt { origin: Arc::clone(&self.origin), number, kind, findings: Findings::default() }
+        Receipt { origin: Arc::clone(&self.origin), number, kind, task_report: TaskReport::default() }
     }
 
     pub(super) fn origin(&self) -> Arc<Origin> {
@@ -101,10 +101,10 @@ impl Watchdog {
             );
             return false;
         }
-        if let Ok(place) = self.outstanding.binary_search_by_key(&receipt.number, |work| work.number) {
-            self.outstanding.remove(place);
+        if let Ok(position) = self.outstanding.binary_search_by_key(&receipt.number, |work| work.number) {
+            self.outstanding.remove(position);
         }
-        if receipt.findings.is_out_of_order {
+        if receipt.task_report.is_out_of_order {
             self.report(
                 Duty::OrderOfTasks,
                 "it has run a task of the store before an earlier one".to_owned(),
@@ -114,13 +114,14 @@ impl Watchdog {
     }
 
     /// Notes that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
-    pub(super) fn note_reading(&mut self) {
-        let mut overdue = (self.unanswered_readings + 1 >= PATIENCE).then_some("`ReadWallClock`");
-        self.unanswered_readings = (self.unanswered_readings + 1).min(PATIENCE);
+    pub(super) fn on_wall_clock_requested(&mut self) {
+        let mut overdue =
+            (self.unanswered_readings + 1 >= OVERDUE_AFTER_READINGS).then_some("`ReadWallClock`");
+        self.unanswered_readings = (self.unanswered_readings + 1).min(OVERDUE_AFTER_READINGS);
         for work in &mut self.outstanding {
             let is_idle = !self.origin.is_running(work.kind);
             work.idle_readings = if is_idle { work.idle_readings.saturating_add(1) } else { 0 };
-            if work.idle_readings >= PATIENCE {
+            if work.idle_readings >= OVERDUE_AFTER_READINGS {
                 overdue = Some(match work.kind {
                     WorkKind::Task => "a task of the store",
                     WorkKind::Job => "a job",
@@ -132,15 +133,15 @@ impl Watchdog {
         }
     }
 
-    pub(super) fn note_wall_clock(&mut self) {
+    pub(super) fn on_wall_clock(&mut self) {
         self.unanswered_readings = 0;
     }
 
-    pub(super) fn note_dial(&mut self, name: &PeerName) {
+    pub(super) fn record_dial(&mut self, name: &PeerName) {
         self.dialed.insert(name.clone());
     }
 
-    pub(super) fn note_link(&mut self, name: &PeerName) {
+    pub(super) fn check_link(&mut self, name: &PeerName) {
         if !self.dialed.contains(name) {
             self.report(
                 Duty::DialedConnections,
@@ -149,7 +150,7 @@ impl Watchdog {
         }
     }
 
-    pub(super) fn note_request(&mut self, id: RequestId) {
+    pub(super) fn record_request(&mut self, id: RequestId) {
         if is_reserved(id) {
             self.report(Duty::RequestIds, format!("the request ID {} is not below 2^63", id.value()));
         } else if self.pending_requests.insert(id, ()).is_some() {
@@ -157,16 +158,16 @@ impl Watchdog {
         }
     }
 
-    pub(super) fn note_reply(&mut self, id: RequestId) {
+    pub(super) fn record_reply(&mut self, id: RequestId) {
         self.pending_requests.remove(&id);
     }
 
-    fn report(&mut self, duty: Duty, what: String) {
+    fn report(&mut self, duty: Duty, violation: String) {
         if !self.violated.contains(&duty) {
             self.violated.push(duty);
             let duty = duty.number();
             let reason =
-                format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {what}");
+                format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {violation}");
             self.reports.push_back(Event::DutyViolated { duty, reason });
         }
     }

@@ -27,13 +27,13 @@ pub(in crate::node) struct Leaving {
     /// Time at which the node began to leave.
     pub(in crate::node) since: Option<Instant>,
     /// Time at which it stopped accepting commands.
-    closed: Option<Instant>,
+    closed_at: Option<Instant>,
 }
 
 impl Leaving {
     /// Returns whether the node accepts no more commands.
     pub(in crate::node) fn is_closed(self) -> bool {
-        self.closed.is_some()
+        self.closed_at.is_some()
     }
 
     /// Takes the next step, if the node leaves.
@@ -47,8 +47,8 @@ impl Leaving {
         if !has_left_partitions(cx) && cx.now < since + PARTITIONS_TIMEOUT {
             return;
         }
-        let closed = *self.closed.get_or_insert(cx.now);
-        let has_answered = proposals.under_way() == 0 || cx.now >= closed + COMMANDS_TIMEOUT;
+        let closed = *self.closed_at.get_or_insert(cx.now);
+        let has_answered = proposals.in_flight() == 0 || cx.now >= closed + COMMANDS_TIMEOUT;
         if has_answered
             && cx.leads()
             && let Some(successor) = tracker.successor(cx, None)
@@ -61,7 +61,7 @@ impl Leaving {
 impl Part for Leaving {
     /// Returns when the next timeout ends.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let timeout = match self.closed {
+        let timeout = match self.closed_at {
             Some(closed) => closed + COMMANDS_TIMEOUT,
             None => self.since? + PARTITIONS_TIMEOUT,
         };

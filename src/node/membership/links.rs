@@ -45,7 +45,7 @@ const TEMPORARY_PEERS_MAX: usize = 32;
 pub(in crate::node) struct Links {
     hints: Hints,
     /// Last state of each link, and the ID of the node that last answered there.
-    all: SortedMap<PeerName, (Option<NodeId>, LinkState)>,
+    by_address: SortedMap<PeerName, (Option<NodeId>, LinkState)>,
     /// Links that are up, and at which another lineage has answered.
     foreign: BTreeSet<PeerName>,
     /// IDs to which several links lead.
@@ -70,7 +70,7 @@ impl Links {
     pub(in crate::node) fn start(hints: &BTreeSet<PeerName>) -> Links {
         Links {
             hints: Hints::Needed,
-            all: hints.iter().map(|name| (name.clone(), (None, not_yet()))).collect(),
+            by_address: hints.iter().map(|name| (name.clone(), (None, not_yet_connected()))).collect(),
             foreign: BTreeSet::new(),
             ambiguous: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
@@ -80,7 +80,8 @@ impl Links {
 
     /// Returns the address at which `node` answered last.
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
-        let answered = self.all.iter().filter(|(_, (found, _))| *found == Some(node)).map(|(name, _)| name);
+        let answered =
+            self.by_address.iter().filter(|(_, (found, _))| *found == Some(node)).map(|(name, _)| name);
         answered.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
     }
 
@@ -101,7 +102,10 @@ impl Links {
 
     /// Returns all addresses at which a node of any cluster is connected with this ID.
     pub(in crate::node) fn leading_to(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.all.iter().filter(move |(_, (_, state))| *state == LinkState::Up { node }).map(|(name, _)| name)
+        self.by_address
+            .iter()
+            .filter(move |(_, (_, state))| *state == LinkState::Up { node })
+            .map(|(name, _)| name)
     }
 
     pub(in crate::node) fn is_ambiguous(&self, node: NodeId) -> bool {
@@ -132,7 +136,7 @@ impl Links {
     /// Returns the addresses of all links that are up.
     pub(in crate::node) fn connected(&self) -> impl Iterator<Item = &PeerName> {
         let is_up = |state: &LinkState| matches!(state, LinkState::Up { .. });
-        self.all.iter().filter(move |(_, (_, state))| is_up(state)).map(|(name, _)| name)
+        self.by_address.iter().filter(move |(_, (_, state))| is_up(state)).map(|(name, _)| name)
     }
 
     /// Returns the nodes that are connected.
@@ -151,18 +155,18 @@ impl Links {
                 state.clone()
             },
         };
-        self.all.iter().map(status).collect()
+        self.by_address.iter().map(status).collect()
     }
 
     /// Returns the node that is connected at an address.
     pub(in crate::node) fn node_at(&self, name: &PeerName) -> Option<NodeId> {
-        let (_, LinkState::Up { node }) = self.all.get(name)? else { return None };
+        let (_, LinkState::Up { node }) = self.by_address.get(name)? else { return None };
         Some(*node)
     }
 
     /// Describes the state of a link that does not lead to the expected node.
     pub(in crate::node) fn describe(&self, name: &PeerName) -> String {
-        match self.all.get(name) {
+        match self.by_address.get(name) {
             Some(_) if self.is_foreign(name) => "a node of another cluster answers there".to_owned(),
             Some((_, LinkState::Up { node })) => format!("node {node} answers there"),
             Some((_, LinkState::Down { reason })) => reason.clone(),
@@ -186,7 +190,7 @@ impl Links {
         self.hints != Hints::Unused
     }
 
-    pub(in crate::node) fn note_need_for_hints(&mut self, is_needed: bool, now: Instant) {
+    pub(in crate::node) fn set_hints_needed(&mut self, is_needed: bool, now: Instant) {
         if is_needed {
             self.hints = Hints::Needed;
         } else if self.hints == Hints::Needed {
@@ -202,7 +206,7 @@ impl Links {
     }
 
     /// Sets the links that lead to the wrong node.
-    pub(in crate::node) fn note_misdirected(&mut self, names: BTreeSet<PeerName>, now: Instant) {
+    pub(in crate::node) fn set_misdirected(&mut self, names: BTreeSet<PeerName>, now: Instant) {
         self.misdirected.retain(|name, _| names.contains(name));
         for name in names {
             self.misdirected.entry(name).or_insert(now + REDIAL_INTERVAL);
@@ -214,7 +218,7 @@ impl Links {
         let due: Vec<PeerName> =
             self.misdirected.extract_if(.., |_, at| *at <= now).map(|(name, _)| name).collect();
         for name in &due {
-            self.all.insert(name.clone(), (None, not_yet()));
+            self.by_address.insert(name.clone(), (None, not_yet_connected()));
             self.foreign.remove(name);
             outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
         }
@@ -222,8 +226,8 @@ impl Links {
     }
 
     /// Updates the state of a link. Returns whether the link exists.
-    pub(in crate::node) fn note(&mut self, name: &PeerName, state: LinkState) -> bool {
-        let Some((node, last)) = self.all.get_mut(name) else { return false };
+    pub(in crate::node) fn set_state(&mut self, name: &PeerName, state: LinkState) -> bool {
+        let Some((node, last)) = self.by_address.get_mut(name) else { return false };
         if let LinkState::Up { node: identified } = &state {
             *node = Some(*identified);
         }
@@ -235,15 +239,16 @@ impl Links {
 
     /// Dials the wanted addresses, and closes all other links.
     pub(in crate::node) fn update(&mut self, wanted: BTreeSet<PeerName>, outputs: &mut VecDeque<Output>) {
-        let gone: Vec<PeerName> = self.all.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
-        for name in gone {
-            self.all.remove(&name);
+        let unwanted: Vec<PeerName> =
+            self.by_address.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
+        for name in unwanted {
+            self.by_address.remove(&name);
             self.foreign.remove(&name);
             outputs.push_back(Output::HangUp(name));
         }
         for name in wanted {
-            if !self.all.contains_key(&name) {
-                self.all.insert(name.clone(), (None, not_yet()));
+            if !self.by_address.contains_key(&name) {
+                self.by_address.insert(name.clone(), (None, not_yet_connected()));
                 outputs.push_back(Output::Dial(name));
             }
         }
@@ -297,6 +302,6 @@ impl Links {
     }
 }
 
-fn not_yet() -> LinkState {
+fn not_yet_connected() -> LinkState {
     LinkState::Down { reason: "not yet connected".to_owned() }
 }

@@ -40,7 +40,7 @@ use crate::partition::replicas::traffic::{Action, Traffic};
 use crate::raft;
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
-const PASSED_ON_PER_TURN: usize = 500;
+const CHANGES_PER_TURN: usize = 500;
 /// Maximum number of replicas that are processed in one turn.
 const SETTLED_PER_TURN: usize = 2000;
 
@@ -52,17 +52,17 @@ pub(in crate::node) struct ReplicaHost {
     /// Partitions whose record, or the record of a node that holds them, has changed.
     changed: BTreeSet<PartitionId>,
     /// Number of changed partitions that were passed on in this turn.
-    passed_on: usize,
+    changes_in_turn: usize,
     /// Number of replicas that were processed in this turn.
-    settled: usize,
+    settled_in_turn: usize,
     /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
     is_replaced: bool,
     /// Bytes to delete before the disk has room for records; `None` if it has room.
-    missing_room: Option<u64>,
+    missing_free_bytes: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
     released_at: Option<LogIndex>,
     /// Time before which this leader does not propose an ID for the cluster again.
-    identifies_at: Instant,
+    next_id_proposal_at: Instant,
     readers: Readers,
 }
 
@@ -83,20 +83,20 @@ impl Readers {
 impl ReplicaHost {
     /// Starts the replicas with the logs that are on the disk.
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>) -> ReplicaHost {
-        let missing_room = logs.room().missing;
+        let missing_free_bytes = logs.room().missing;
         let start = |partitioning: &Partitioning| {
             let mut replicas =
                 LibraryBox::new(Replicas::start(config.id, partitioning.replicas, logs.stored()));
-            replicas.note_disk(missing_room.is_some());
+            replicas.note_disk(missing_free_bytes.is_some());
             replicas
         };
         let replicas = config.partitioning.as_ref().map(start);
-        ReplicaHost { replicas, missing_room, ..ReplicaHost::default() }
+        ReplicaHost { replicas, missing_free_bytes, ..ReplicaHost::default() }
     }
 
     /// Accepts no records until this many bytes are deleted, or the store has room again.
     pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
-        self.missing_room = Some(missing_bytes);
+        self.missing_free_bytes = Some(missing_bytes);
         if let Some(replicas) = &mut self.replicas {
             replicas.note_disk(true);
         }
@@ -104,12 +104,12 @@ impl ReplicaHost {
 
     /// Checks whether enough was deleted from a full disk, so that a snapshot frees the space.
     pub(in crate::node) fn waits_for_snapshot(&self) -> bool {
-        self.missing_room == Some(0)
+        self.missing_free_bytes == Some(0)
     }
 
     /// Checks whether replicas wait until enough was deleted from a full disk.
     pub(in crate::node) fn is_full_for_records(&self) -> bool {
-        self.replicas.is_some() && self.missing_room.is_some()
+        self.replicas.is_some() && self.missing_free_bytes.is_some()
     }
 
     /// Checks whether replicas have more work than fits into one turn.
@@ -119,22 +119,25 @@ impl ReplicaHost {
 
     /// Takes the changed partitions that are passed on in this turn.
     fn next_changed(&mut self) -> BTreeSet<PartitionId> {
-        let first_left =
-            self.changed.iter().nth(Knob::PartitionsPerStep.or(PASSED_ON_PER_TURN) - self.passed_on).copied();
-        let left = first_left.map(|first| self.changed.split_off(&first)).unwrap_or_default();
-        let next = core::mem::replace(&mut self.changed, left);
-        self.passed_on += next.len();
+        let first_remaining = self
+            .changed
+            .iter()
+            .nth(Knob::PartitionsPerStep.or(CHANGES_PER_TURN) - self.changes_in_turn)
+            .copied();
+        let remaining = first_remaining.map(|first| self.changed.split_off(&first)).unwrap_or_default();
+        let next = core::mem::replace(&mut self.changed, remaining);
+        self.changes_in_turn += next.len();
         next
     }
 
     /// Records the wall clock, from which the replicas know the age of records.
-    pub(in crate::node) fn note_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
+    pub(in crate::node) fn on_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
         if let Some(replicas) = &mut self.replicas {
             replicas.note_wall_clock(now, wall);
         }
     }
 
-    fn note_changed(&mut self, cx: &Context, delta: &Delta) {
+    fn record_change(&mut self, cx: &Context, delta: &Delta) {
         let own = cx.config.id;
         let metadata = cx.cluster_state.metadata();
         let changed = &mut self.changed;
@@ -164,34 +167,35 @@ impl ReplicaHost {
 
     /// Replicas -> gate, peers, controller, driver. Returns whether the Raft log may have new entries.
     pub(in crate::node) fn drain(&mut self, cx: &mut Context, control: &Control) -> bool {
-        let ReplicaHost { replicas: Some(replicas), settled, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), settled_in_turn, .. } = self else {
             return false;
         };
-        *settled += replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled);
-        let mut has_news = false;
+        *settled_in_turn +=
+            replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled_in_turn);
+        let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
-            let wanted = match action {
+            let output = match action {
                 Action::Send { to, traffic } => {
                     cx.send_to(to, PeerMessage::Replicas(traffic));
                     continue;
                 }
-                Action::Other(wanted) => wanted,
+                Action::Other(output) => output,
             };
-            match wanted {
+            match output {
                 Wanted::Change(change) => cx.gate.change_log(change),
                 Wanted::Send { to, message } => {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
-                Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
+                Wanted::Propose(alterations) => has_proposed |= propose_alterations(cx, control, alterations),
                 Wanted::Reply { request, .. } if self.readers.has_lost_access(cx, request) => {
-                    cx.refuse_request(request, Rejection::Busy);
+                    cx.reject_request(request, Rejection::Busy);
                 }
-                Wanted::Reply { request, answer } => answer_ask(cx, request, answer),
+                Wanted::Reply { request, answer } => reply_to_partition_request(cx, request, answer),
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
         answer_exchanges(cx, replicas, &mut self.readers);
-        has_news
+        has_proposed
     }
 
     /// Frees the space of deleted records, which stay on the disk until there is a later snapshot.
@@ -199,17 +203,17 @@ impl ReplicaHost {
     /// So deleted bytes count towards the next snapshot. On a full disk, a snapshot begins as soon as enough was
     /// deleted, and the replicas accept records again after it. Returns whether a snapshot may be due.
     pub(in crate::node) fn release_deleted(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
-        let ReplicaHost { replicas: Some(replicas), missing_room, released_at, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), missing_free_bytes, released_at, .. } = self else {
             return false;
         };
         let deleted = replicas.take_deleted();
         cx.applied_bytes = cx.applied_bytes.saturating_add(deleted);
-        *missing_room = missing_room.map(|missing| missing.saturating_sub(deleted));
-        if *missing_room == Some(0) {
+        *missing_free_bytes = missing_free_bytes.map(|missing| missing.saturating_sub(deleted));
+        if *missing_free_bytes == Some(0) {
             let until = *released_at.get_or_insert(cx.applied);
             let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
             if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
-                *missing_room = None;
+                *missing_free_bytes = None;
                 *released_at = None;
                 replicas.note_disk(false);
                 return false;
@@ -218,7 +222,7 @@ impl ReplicaHost {
         deleted > 0 || self.waits_for_snapshot()
     }
 
-    pub(in crate::node) fn pass_on_changes(&mut self, cx: &Context) {
+    pub(in crate::node) fn propagate_metadata_changes(&mut self, cx: &Context) {
         let session = own_session(cx);
         let ReplicaHost { replicas: Some(replicas), changed, is_replaced, .. } = self else {
             return;
@@ -239,23 +243,23 @@ impl ReplicaHost {
     }
 
     /// Handles a request of a producer or consumer for a partition.
-    pub(in crate::node) fn handle_ask(
+    pub(in crate::node) fn handle_partition_request(
         &mut self,
         cx: &mut Context,
         id: RequestId,
         sender: Arc<Sender>,
         partition: PartitionId,
         epoch: Option<LeaderEpoch>,
-        ask: PartitionRequest,
+        request: PartitionRequest,
     ) {
-        let access = TopicAccess::of_request(&ask);
+        let access = TopicAccess::of_request(&request);
         match check_records(cx, &sender, access, partition) {
             Ok(()) => {}
             // Clients of earlier releases can decode this.
             Err(PartitionRequestError::Denied(reason)) => {
-                return cx.refuse_request(id, Rejection::Denied(reason));
+                return cx.reject_request(id, Rejection::Denied(reason));
             }
-            Err(error) => return answer_ask(cx, id, Err(error)),
+            Err(error) => return reply_to_partition_request(cx, id, Err(error)),
         }
         let now = cx.now;
         match &mut self.replicas {
@@ -263,14 +267,14 @@ impl ReplicaHost {
                 if access == TopicAccess::Read {
                     self.readers.single.insert(id, (sender, partition));
                 }
-                replicas.handle_ask(now, id, (partition, epoch), ask);
+                replicas.handle_ask(now, id, (partition, epoch), request);
             }
             Some(_) if cx.raft.is_some() => {
                 let answer = Err(partition_leader_error(cx, partition));
-                answer_ask(cx, id, answer);
+                reply_to_partition_request(cx, id, answer);
             }
-            Some(_) => cx.refuse_request(id, Rejection::NotFormed),
-            None => cx.refuse_request(id, Rejection::NoPartitions),
+            Some(_) => cx.reject_request(id, Rejection::NotFormed),
+            None => cx.reject_request(id, Rejection::NoPartitions),
         }
     }
 
@@ -283,10 +287,10 @@ impl ReplicaHost {
         mut exchange: Exchange,
     ) {
         let Some(replicas) = &mut self.replicas else {
-            return cx.refuse_request(id, Rejection::NoPartitions);
+            return cx.reject_request(id, Rejection::NoPartitions);
         };
         if cx.raft.is_none() {
-            return cx.refuse_request(id, Rejection::NotFormed);
+            return cx.reject_request(id, Rejection::NotFormed);
         }
         exchange.session = mailbox(cx, &sender, exchange.session);
         let check = |it: &Addressed| {
@@ -296,7 +300,7 @@ impl ReplicaHost {
         if replicas.handle_exchange(cx.now, id, exchange, check) {
             self.readers.exchanges.insert(id, sender);
         } else {
-            cx.refuse_request(id, Rejection::Busy);
+            cx.reject_request(id, Rejection::Busy);
         }
     }
 
@@ -315,15 +319,15 @@ impl ReplicaHost {
 
 impl Part for ReplicaHost {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let identifies_at = lacks_id(cx).then_some(self.identifies_at);
-        self.replicas.as_ref()?.deadline().into_iter().chain(identifies_at).min()
+        let next_id_proposal_at = lacks_id(cx).then_some(self.next_id_proposal_at);
+        self.replicas.as_ref()?.deadline().into_iter().chain(next_id_proposal_at).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(replicas) = &mut self.replicas else { return };
         replicas.handle_timeout(cx.now);
-        if lacks_id(cx) && self.identifies_at <= cx.now {
-            self.identifies_at = cx.now + cx.election_timeout();
+        if lacks_id(cx) && self.next_id_proposal_at <= cx.now {
+            self.next_id_proposal_at = cx.now + cx.election_timeout();
             // With 48 bits, every JSON parser keeps the ID in a position exactly.
             let id = draw_id(cx.seed);
             cx.handle_raft(raft::Input::Note(ControlEntry::Identify(id).seal(cx.cluster_time())));
@@ -332,8 +336,8 @@ impl Part for ReplicaHost {
 
     /// Begins a turn: the limits on partitions and replicas start again from zero.
     fn begin_turn(&mut self, _: &mut Context) {
-        self.passed_on = 0;
-        self.settled = 0;
+        self.changes_in_turn = 0;
+        self.settled_in_turn = 0;
     }
 
     fn handle_raft_started(&mut self, _: &mut Context) {
@@ -342,12 +346,12 @@ impl Part for ReplicaHost {
 
     /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
     /// for input.
-    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
         if self.replicas.is_none() {
             return;
         }
         for delta in &ordered.deltas {
-            self.note_changed(cx, delta);
+            self.record_change(cx, delta);
         }
         if let (Command::AlterPartitions(all), Ok(Outcome::Each(answers))) =
             (&ordered.command, &ordered.answer)
@@ -370,9 +374,9 @@ impl Part for ReplicaHost {
     }
 
     /// Accepts records again, because space was freed outside of the node.
-    fn handle_room(&mut self, _: &mut Context) {
-        let ReplicaHost { replicas, missing_room, released_at, .. } = self;
-        *missing_room = None;
+    fn handle_space_freed(&mut self, _: &mut Context) {
+        let ReplicaHost { replicas, missing_free_bytes, released_at, .. } = self;
+        *missing_free_bytes = None;
         *released_at = None;
         if let Some(replicas) = replicas {
             replicas.note_disk(false);
@@ -383,9 +387,9 @@ impl Part for ReplicaHost {
     fn handle_halt(&mut self, cx: &mut Context) {
         let Some(mut replicas) = self.replicas.take() else { return };
         replicas.abandon();
-        while let Some(wanted) = replicas.poll() {
-            if let Wanted::Reply { request, answer } = wanted {
-                answer_ask(cx, request, answer);
+        while let Some(output) = replicas.poll() {
+            if let Wanted::Reply { request, answer } = output {
+                reply_to_partition_request(cx, request, answer);
             }
         }
         answer_exchanges(cx, &mut replicas, &mut self.readers);
@@ -402,14 +406,14 @@ fn lacks_id(cx: &Context) -> bool {
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
     let record = cx.metadata().node(cx.config.id)?;
-    ((record.token, record.boot) == (cx.listing().token, cx.boot)).then_some(record.epoch)
+    ((record.token, record.boot) == (cx.own_member_record().token, cx.boot)).then_some(record.epoch)
 }
 
 /// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.
 fn propose_alterations(cx: &mut Context, control: &Control, alterations: Vec<Alteration>) -> bool {
     let own = cx.config.id;
     match cx.leader() {
-        Some(leader) if leader == own => control.take_alterations(cx, own, alterations),
+        Some(leader) if leader == own => control.handle_alterations(cx, own, alterations),
         Some(leader) => cx.send_to(leader, PeerMessage::Alterations(alterations)),
         None => return false,
     }
@@ -428,7 +432,11 @@ fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestErro
 }
 
 /// Replicas -> callers: adds the leader's address to an answer, and sends it.
-fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, PartitionRequestError>) {
+fn reply_to_partition_request(
+    cx: &mut Context,
+    id: RequestId,
+    mut answer: Result<Answer, PartitionRequestError>,
+) {
     if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
         let known = cx.metadata().node(*leader).map(|record| record.address.clone());
         *address = known.or_else(|| cx.address_of(*leader));

@@ -15,11 +15,11 @@ use crate::node::Integrity;
 use crate::partition::upkeep::{SCRUB_RATE, Scrubbed};
 
 /// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
-const DELAY: Duration = Duration::from_secs(10);
+const INITIAL_DELAY: Duration = Duration::from_secs(10);
 /// Number of bytes that a pass counts for at least, so that a small store is not read all the time.
 const PASS_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// Pause between steps that look at suspected damage. They ignore the rate.
-const URGENT_PAUSE: Duration = Duration::from_secs(1);
+const URGENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The schedule and the progress of the scrub.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -27,7 +27,7 @@ pub(super) struct Scrub {
     /// Time of the next step.
     pub(super) due: Option<Instant>,
     /// Time before which no urgent step follows.
-    rests_until: Instant,
+    earliest_urgent_step_at: Instant,
     /// Bytes per second. With 0, only suspected damage is looked at.
     rate: u64,
     bytes: u64,
@@ -38,7 +38,7 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn start(now: Instant) -> Scrub {
-        Scrub { due: Some(now + DELAY), rate: SCRUB_RATE, ..Scrub::default() }
+        Scrub { due: Some(now + INITIAL_DELAY), rate: SCRUB_RATE, ..Scrub::default() }
     }
 
     /// Changes the rate, and ends the present pause. A step that is due already still runs, because it may be urgent.
@@ -48,8 +48,8 @@ impl Scrub {
     }
 
     /// Brings the next step forward, because the store suspects damage.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        let soon = now.max(self.rests_until);
+    pub(super) fn expedite(&mut self, now: Instant) {
+        let soon = now.max(self.earliest_urgent_step_at);
         self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
     }
 
@@ -67,11 +67,11 @@ impl Scrub {
         }
         // A read may have failed during the step.
         let is_urgent = self.due.is_some() || step.is_some_and(|step| step.has_suspects);
-        let pause = charged.saturating_mul(1_000_000).checked_div(self.rate).map(Duration::from_micros);
-        self.due = pause.map(|pause| now + pause);
-        self.rests_until = now + URGENT_PAUSE;
+        let delay = charged.saturating_mul(1_000_000).checked_div(self.rate).map(Duration::from_micros);
+        self.due = delay.map(|delay| now + delay);
+        self.earliest_urgent_step_at = now + URGENT_INTERVAL;
         if is_urgent {
-            self.hurry(now);
+            self.expedite(now);
         }
     }
 
@@ -89,13 +89,13 @@ mod tests {
     #[test]
     fn pauses_follow_the_rate_except_for_suspected_damage() {
         let step = Scrubbed { bytes: 2 * SCRUB_RATE, ..Scrubbed::default() };
-        let pause = |rate, step: &Scrubbed| {
+        let delay = |rate, step: &Scrubbed| {
             let mut scrub = Scrub { rate, ..Scrub::default() };
             scrub.end_step(Instant::ORIGIN, Some(step));
             scrub.due.map(|due| due.saturating_since(Instant::ORIGIN).as_secs())
         };
-        assert_eq!([SCRUB_RATE, SCRUB_RATE / 4, 0].map(|rate| pause(rate, &step)), [Some(2), Some(8), None]);
-        assert_eq!(pause(SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
-        assert_eq!(pause(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
+        assert_eq!([SCRUB_RATE, SCRUB_RATE / 4, 0].map(|rate| delay(rate, &step)), [Some(2), Some(8), None]);
+        assert_eq!(delay(SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
+        assert_eq!(delay(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
     }
 }

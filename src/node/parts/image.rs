@@ -60,7 +60,7 @@ impl Image {
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let (cx, state) = self.into_parts();
-        Node::of_parts(cx, state, state_machine)
+        Node::from_parts(cx, state, state_machine)
     }
 
     fn into_parts(self) -> (Context, State) {

@@ -32,13 +32,13 @@ pub(super) trait Part {
     fn handle_not_leading(&mut self, _cx: &mut Context) {}
 
     /// The role, the term or the leader has changed. It follows the two events above.
-    fn handle_standing(&mut self, _cx: &mut Context, _standing: SoftState) {}
+    fn handle_soft_state_change(&mut self, _cx: &mut Context, _soft_state: SoftState) {}
 
     /// The members have changed.
     fn handle_membership(&mut self, _cx: &mut Context) {}
 
     /// A metadata command was applied.
-    fn handle_ordered(&mut self, _cx: &mut Context, _ordered: &Ordered) {}
+    fn handle_metadata_applied(&mut self, _cx: &mut Context, _ordered: &Ordered) {}
 
     /// A snapshot has replaced the whole replicated state.
     fn handle_restored(&mut self, _cx: &mut Context) {}
@@ -47,7 +47,7 @@ pub(super) trait Part {
     fn handle_unreachable(&mut self, _cx: &mut Context, _node: NodeId) {}
 
     /// A disk that was full has room again.
-    fn handle_room(&mut self, _cx: &mut Context) {}
+    fn handle_space_freed(&mut self, _cx: &mut Context) {}
 
     /// The node is about to stop.
     fn handle_leave(&mut self, _cx: &mut Context) {}

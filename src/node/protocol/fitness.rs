@@ -9,7 +9,7 @@ use crate::node::Unfitness;
 use crate::raft::Timing;
 
 /// Factor by which a voter must be faster than a slow leader. Equal nodes under the same load never differ by as much for long.
-const MARGIN: u32 = 4;
+const SPEED_MARGIN: u32 = 4;
 
 /// How well a voter would lead. The default is a voter without a handicap or a priority.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -47,7 +47,8 @@ impl Fitness {
     /// Returns whether this voter should take over from a leader that has `queued` commands.
     pub(crate) fn outranks(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
         let is_preferred = self.priority > leader.priority && self.unfitness(timing, queued).is_none();
-        let is_faster = leader.delay_to_beat(timing, queued).is_some_and(|bar| self.delay(queued) < bar);
+        let is_faster =
+            leader.delay_to_beat(timing, queued).is_some_and(|threshold| self.delay(queued) < threshold);
         is_preferred || (is_faster && self.lag < timing.election_timeout.end)
     }
 
@@ -59,7 +60,7 @@ impl Fitness {
 
     /// Returns the delay below which another node should take over, if this one is unfit.
     pub(crate) fn delay_to_beat(&self, timing: &Timing, queued: usize) -> Option<Duration> {
-        self.unfitness(timing, queued).map(|_| self.delay(queued) / MARGIN)
+        self.unfitness(timing, queued).map(|_| self.delay(queued) / SPEED_MARGIN)
     }
 
     fn apply_time(&self, queued: usize) -> Duration {

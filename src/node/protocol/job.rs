@@ -25,7 +25,7 @@ pub(crate) enum JobResult {
     /// An audit or a transfer could not read the database.
     DatabaseUnreadable { reader: DatabaseReader, reason: String },
     /// A piece of the database was read for another node. It is empty if there is none.
-    PieceRead { to: NodeId, piece: Bytes },
+    ChunkRead { to: NodeId, chunk: Bytes },
     /// The database has failed, with this message.
     DatabaseFailed(String),
     /// A step of the export with this key has ended.

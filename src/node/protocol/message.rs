@@ -50,7 +50,7 @@ pub(crate) enum PeerMessage {
     /// Asks for the commit index, to learn whether the sender has caught up and whether the recipient hears it.
     Probe(Probe),
     /// Only a leader answers with an index.
-    ProbeAnswer {
+    ProbeResponse {
         probe: Probe,
         commit: Option<LogIndex>,
     },
@@ -136,7 +136,7 @@ pub(crate) struct Greeting {
     pub(crate) address: PeerName,
     /// The address to which the greeting was sent. An answer repeats it, which shows who listens there.
     pub(crate) dialed: PeerName,
-    pub(crate) is_answer: bool,
+    pub(crate) is_response: bool,
     /// Whether the sender's cluster has a member with the ID of the recipient.
     pub(crate) knows_recipient: bool,
 }
@@ -157,7 +157,7 @@ pub(crate) enum StateMessage {
     /// A numbered request for the next piece.
     Request(u64, Bytes),
     /// The answer to the request with this number.
-    Piece(u64, Bytes),
+    Chunk(u64, Bytes),
     /// The sender needs a snapshot at or after this index.
     WantsSnapshot(LogIndex),
 }
@@ -208,5 +208,5 @@ pub(crate) struct Introduction {
     /// Hash of its initial state, if it may found a cluster.
     pub(crate) initial_state: Option<u64>,
     /// Whether the recipient is asked to introduce itself, too.
-    pub(crate) asks: bool,
+    pub(crate) wants_reply: bool,
 }

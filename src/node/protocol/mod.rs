@@ -96,7 +96,7 @@ pub(crate) enum StoreResult {
     },
     Upkeep(UpkeepResult),
     /// The disk, which was full, has room again.
-    RoomIsBack,
+    SpaceFreed,
 }
 
 /// The part that waits for a read of records, with its own number for that read.

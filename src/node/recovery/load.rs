@@ -6,7 +6,7 @@ use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::executor::calls;
 use crate::node::snapshots::read_back::verified_snapshot;
-use crate::node::upgrades::versions::check_folder;
+use crate::node::upgrades::versions::check_log_versions;
 use crate::node::{Durable, StartError};
 use crate::raft::{Recovered, Snapshot};
 
@@ -20,20 +20,21 @@ impl Durable {
         is_in_memory: bool,
     ) -> Result<Option<Snapshot>, StartError> {
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let found = Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
-        check_folder(&machine.rules(), &found, true)?;
+        let recovered_log =
+            Recovered { snapshot, hard_state: self.hard_state, entries: self.entries.clone() };
+        check_log_versions(&machine.rules(), &recovered_log, true)?;
         let database = machine.stored().map(|stored| stored.handle().clone());
         database.as_ref().map_or(Ok(()), DatabaseHandle::check_directory)?;
         let Some(database) = database.filter(|_| is_in_memory) else {
-            return restore_machine(&found.snapshot, machine).map(|_| None);
+            return restore_machine(&recovered_log.snapshot, machine).map(|_| None);
         };
         database.begin_import();
-        let mut cluster_state = restore_machine(&found.snapshot, machine)?;
-        apply_all(&mut cluster_state, &found.entries, machine)?;
-        let at = found.entries.last().map_or(found.snapshot.at, |last| last.at);
+        let mut cluster_state = restore_machine(&recovered_log.snapshot, machine)?;
+        apply_all(&mut cluster_state, &recovered_log.entries, machine)?;
+        let at = recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last| last.at);
         database.name_import(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
         let state = verified_snapshot(&cluster_state, calls::freeze(machine))()?;
-        Ok(Some(Snapshot { at, state, ..found.snapshot }))
+        Ok(Some(Snapshot { at, state, ..recovered_log.snapshot }))
     }
 
     /// Returns the version of the state machine that is active after the entries up to an index.

@@ -38,9 +38,9 @@ use bytes::Bytes;
 
 pub use self::durable::Durable;
 use super::context::Context;
-use super::executor::calls::{self, Unrestored};
+use super::executor::calls::{self, RestoreFailure};
 use super::snapshots::read_back::verified_snapshot;
-use super::upgrades::versions::check_folder;
+use super::upgrades::versions::check_log_versions;
 use super::{Event, StartError, StateMachineFailure, WriteBatch};
 use crate::application::access::Policy;
 use crate::application::state_machine::CallError;
@@ -161,7 +161,7 @@ impl Durable {
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let boot = self.boot_after_loss(node, &snapshot, wall)?;
         let mut members = snapshot.membership.clone();
-        let mut ever = members.of_survivor(node);
+        let mut final_membership = members.of_survivor(node);
         let stop = self.superseded();
         let log = &self.entries[..self.entries.len() - usize::from(stop.is_some())];
         let mut entries = Vec::with_capacity(log.len() + 2);
@@ -169,7 +169,7 @@ impl Durable {
             let content = match content {
                 Content::Change(change) => {
                     members = members.after(&change, at.term).unwrap_or(members);
-                    ever = ever.with_removed(&members.of_survivor(node));
+                    final_membership = final_membership.with_removed(&members.of_survivor(node));
                     // The change concerns only members that are gone.
                     Content::Command(Bytes::new())
                 }
@@ -177,7 +177,7 @@ impl Durable {
             };
             entries.push(Entry { at, content });
         }
-        snapshot.membership = ever;
+        snapshot.membership = final_membership;
         let end = entries.last().map_or(snapshot.at, |entry| entry.at);
         let after = stop.map(|stop| stop.by.generation()).unwrap_or_default();
         // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
@@ -233,9 +233,9 @@ impl ForcedRecovery {
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let mark = self.batch.entries.pop().expect("a new plan ends with its marks");
-        let note = marks::of(marks::COPIES, copies);
+        let copies_mark = marks::of(marks::COPIES, copies);
         let at = Position { index: mark.at.index.next(), ..mark.at };
-        self.batch.entries.extend([Entry::of_command(mark.at, note), Entry { at, ..mark }]);
+        self.batch.entries.extend([Entry::of_command(mark.at, copies_mark), Entry { at, ..mark }]);
         self
     }
 
@@ -288,16 +288,16 @@ pub(super) fn complete(
     cx: &mut Context,
     state_machine: &mut dyn StateMachine,
     rules: &Rules,
-    found: Recovered,
+    recovered_log: Recovered,
 ) -> Result<Recovered, StartError> {
     let own = cx.config.id;
-    let resumes_at = marks::resumption(&found.entries);
+    let resumes_at = marks::resumption(&recovered_log.entries);
     // A recovery also applies entries that are not known to be committed.
-    check_folder(rules, &found, resumes_at.is_some())?;
-    let is_alone = found.snapshot.membership.members().eq([own]);
-    let Some(index) = resumes_at.filter(|_| is_alone) else { return Ok(found) };
-    found.clone().check(own)?;
-    let Recovered { snapshot, hard_state, entries } = found;
+    check_log_versions(rules, &recovered_log, resumes_at.is_some())?;
+    let is_alone = recovered_log.snapshot.membership.members().eq([own]);
+    let Some(index) = resumes_at.filter(|_| is_alone) else { return Ok(recovered_log) };
+    recovered_log.clone().check(own)?;
+    let Recovered { snapshot, hard_state, entries } = recovered_log;
     let mut cluster_state = restore_machine(&snapshot, state_machine)?;
     let database = cx.jobs.database.clone();
     let end = entries.last().map_or(snapshot.at, |last| last.at);
@@ -339,9 +339,9 @@ pub(super) fn complete(
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: index, ..hard_state };
-    let begins = Recovered { snapshot, hard_state, entries: Vec::new() };
-    cx.gate.begin_anew(&begins);
-    Ok(begins)
+    let restarted = Recovered { snapshot, hard_state, entries: Vec::new() };
+    cx.gate.begin_after_recovery(&restarted);
+    Ok(restarted)
 }
 
 /// Restores a snapshot into the state machine, and returns the cluster state in it.
@@ -349,8 +349,8 @@ fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Resul
     let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
     match calls::restore(machine, cluster_state.version(), state, snapshot.at == BIRTH) {
         Ok(()) => Ok(cluster_state),
-        Err(Unrestored::Error(error)) => Err(StartError::Snapshot(error)),
-        Err(Unrestored::Panic(panic)) => {
+        Err(RestoreFailure::Error(error)) => Err(StartError::Snapshot(error)),
+        Err(RestoreFailure::Panic(panic)) => {
             Err(failure(snapshot.at.index, cluster_state.version(), true, panic).into())
         }
     }

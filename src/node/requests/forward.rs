@@ -22,16 +22,16 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
-use crate::node::upgrades::features::forwards_travel_together;
+use crate::node::upgrades::features::supports_batched_forwards;
 use crate::node::{CallId, Reply};
 use crate::raft::SoftState;
 
 /// Factor of the longest election timeout after which a forwarded proposal expires.
-const PATIENCE_FACTOR: u32 = 4;
+const TIMEOUT_FACTOR: u32 = 4;
 /// Maximum number of forwarded proposals that are remembered for each node. Older ones are dropped without an answer.
-const HEARD_MAX: usize = 16_384;
+const RECEIVED_MAX: usize = 16_384;
 /// Maximum number of proposal bytes in one message, unless a single proposal is larger.
-const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
+const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 /// Proposals that this node has forwarded, and those that other nodes have forwarded to it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -39,9 +39,9 @@ pub(in crate::node) struct Forwards {
     last_call: u64,
     /// Forwarded proposals by call number: request to answer, leader, and deadline.
     sent: SortedMap<u64, (RequestId, NodeId, Instant)>,
-    /// Proposals to forward with the next drain, to the leader and in the term of `bound_for`.
-    leaving: Vec<(CallId, Submitted)>,
-    bound_for: Option<(NodeId, Term)>,
+    /// Proposals to forward with the next drain, to the leader and in the term of `destination`.
+    batch: Vec<(CallId, Submitted)>,
+    destination: Option<(NodeId, Term)>,
     /// Call numbers that were received in a term, for each store of a node, with its last known boot number.
     heard: (Term, SortedMap<Store, (BootId, BTreeSet<u64>)>),
 }
@@ -63,7 +63,7 @@ impl Forwards {
             *boot = call.boot;
             *numbers = BTreeSet::new();
         }
-        let is_full = numbers.len() >= HEARD_MAX;
+        let is_full = numbers.len() >= RECEIVED_MAX;
         let is_forgotten = is_full && numbers.first().is_some_and(|first| call.number < *first);
         if is_forgotten || !numbers.insert(call.number) {
             return false;
@@ -87,35 +87,35 @@ impl Forwards {
         leader: NodeId,
         submitted: Submitted,
     ) {
-        let SoftState { term, .. } = cx.standing().expect("only Raft knows a leader");
+        let SoftState { term, .. } = cx.soft_state().expect("only Raft knows a leader");
         cx.stats.forwarded += 1;
         self.last_call += 1;
         let number = self.last_call;
-        let until = cx.now + cx.election_timeout() * PATIENCE_FACTOR;
+        let until = cx.now + cx.election_timeout() * TIMEOUT_FACTOR;
         self.sent.insert(number, (id, leader, until));
         let call = cx.call_id(number);
-        if self.bound_for.is_some_and(|bound_for| bound_for != (leader, term)) {
+        if self.destination.is_some_and(|destination| destination != (leader, term)) {
             self.send(cx);
         }
-        self.bound_for = Some((leader, term));
-        self.leaving.push((call, submitted));
+        self.destination = Some((leader, term));
+        self.batch.push((call, submitted));
     }
 
     /// Sends the proposals that were queued since the last drain: in one message, once all nodes support that.
     pub(in crate::node) fn send(&mut self, cx: &mut Context) {
-        let leaving = core::mem::take(&mut self.leaving);
-        let Some((leader, term)) = self.bound_for.take() else { return };
-        if !forwards_travel_together(cx) && !cx.has_access_control() {
-            for (call, Submitted { proposal, .. }) in leaving {
+        let batch = core::mem::take(&mut self.batch);
+        let Some((leader, term)) = self.destination.take() else { return };
+        if !supports_batched_forwards(cx) && !cx.has_access_control() {
+            for (call, Submitted { proposal, .. }) in batch {
                 cx.send_to(leader, PeerMessage::Forward { call, term, proposal });
             }
             return;
         }
         let mut proposals = Vec::new();
         let mut bytes = 0;
-        for (call, mut submitted) in leaving {
+        for (call, mut submitted) in batch {
             let length = submitted.proposal.length();
-            if bytes + length > Knob::CommandBatchBytes.or(TOGETHER_BYTES_MAX) && !proposals.is_empty() {
+            if bytes + length > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX) && !proposals.is_empty() {
                 cx.send_to(
                     leader,
                     PeerMessage::Forwards { term, proposals: core::mem::take(&mut proposals) },
@@ -162,7 +162,7 @@ impl Forwards {
             | Reply::Entries(_)
             | Reply::Members(_)
             | Reply::HandedOver { .. }
-            | Reply::Recorded { .. } => cx.unknown(),
+            | Reply::Recorded { .. } => cx.unknown_outcome(),
         };
         cx.reply(id, reply);
     }
@@ -184,8 +184,8 @@ impl Part for Forwards {
 
     /// Answers all forwarded proposals with an unknown outcome, because their leader may be gone.
     fn handle_leader_lost(&mut self, cx: &mut Context) {
-        self.leaving.clear();
-        self.bound_for = None;
+        self.batch.clear();
+        self.destination = None;
         for (id, ..) in core::mem::take(&mut self.sent).into_values() {
             reply_unknown(cx, id);
         }
@@ -203,7 +203,7 @@ impl Part for Forwards {
 }
 
 fn reply_unknown(cx: &mut Context, id: RequestId) {
-    let reply = cx.unknown();
+    let reply = cx.unknown_outcome();
     cx.reply(id, reply);
 }
 

@@ -15,7 +15,7 @@ use crate::node::parts::Part;
 use crate::node::protocol::job::JobId;
 
 /// Number of partitions above which the metadata is encoded in the background.
-pub(in crate::node) const PARTITIONS_AT_ONCE: usize = 5000;
+pub(in crate::node) const INLINE_PARTITIONS_MAX: usize = 5000;
 
 /// Encoded metadata, and the requests that wait for it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -25,7 +25,7 @@ pub(in crate::node) struct MetadataCache {
     /// Requests for the metadata that wait for the next background job.
     pub(in crate::node) readers: Vec<RequestId>,
     /// Background job that encodes the metadata.
-    writing: Option<EncodeJob>,
+    running_job: Option<EncodeJob>,
 }
 
 /// Background job that encodes the metadata.
@@ -49,13 +49,14 @@ impl MetadataCache {
         watchers: &MetadataWatchers,
         id: RequestId,
     ) -> Option<Bytes> {
-        let changed = watchers.last_news();
+        let changed = watchers.last_change_index();
         if let Some((at, state)) = &self.encoded
             && *at == changed
         {
             return Some(state.clone());
         }
-        if cx.driver.runs_jobs && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
+        if cx.driver.runs_jobs
+            && cx.metadata().partitions() > Knob::PartitionsPerStep.or(INLINE_PARTITIONS_MAX)
         {
             self.readers.push(id);
             return None;
@@ -67,12 +68,13 @@ impl MetadataCache {
 
     /// Returns a background job that encodes the metadata, if a request waits for it and no other job is running.
     pub(in crate::node) fn take_job(&mut self, cx: &Context, watchers: &MetadataWatchers) -> Option<Work> {
-        if self.readers.is_empty() || self.writing.is_some() {
+        if self.readers.is_empty() || self.running_job.is_some() {
             return None;
         }
         let id = JobId::at(cx.now);
         let readers = core::mem::take(&mut self.readers);
-        self.writing = Some(EncodeJob { id, changed: watchers.last_news(), applied: cx.applied, readers });
+        self.running_job =
+            Some(EncodeJob { id, changed: watchers.last_change_index(), applied: cx.applied, readers });
         Some(Work::Metadata(id, Box::new(cx.metadata().share())))
     }
 
@@ -84,17 +86,17 @@ impl MetadataCache {
         id: JobId,
         encoded: Option<Bytes>,
     ) {
-        let Some(mut writing) = self.writing.take_if(|writing| writing.id == id) else {
+        let Some(mut running_job) = self.running_job.take_if(|running_job| running_job.id == id) else {
             return;
         };
         let state = encoded.unwrap_or_else(|| {
-            writing.changed = watchers.last_news();
-            writing.applied = cx.applied;
+            running_job.changed = watchers.last_change_index();
+            running_job.applied = cx.applied;
             cx.cluster_state.metadata_snapshot()
         });
-        self.encoded = Some((writing.changed, state.clone()));
-        for reader in writing.readers {
-            let reply = Reply::Metadata { applied: writing.applied, state: state.clone() };
+        self.encoded = Some((running_job.changed, state.clone()));
+        for reader in running_job.readers {
+            let reply = Reply::Metadata { applied: running_job.applied, state: state.clone() };
             cx.replies.push(reader, ReadRequest::Answered(Box::new(reply)));
         }
         // Later requests get the same encoding, if nothing has changed since.
@@ -116,8 +118,8 @@ impl Part for MetadataCache {
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let writing = self.writing.take().map(|writing| writing.readers).unwrap_or_default();
-        for reader in core::mem::take(&mut self.readers).into_iter().chain(writing) {
+        let running_job = self.running_job.take().map(|running_job| running_job.readers).unwrap_or_default();
+        for reader in core::mem::take(&mut self.readers).into_iter().chain(running_job) {
             cx.replies.push(reader, ReadRequest::Metadata);
         }
     }

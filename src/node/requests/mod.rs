@@ -1,6 +1,7 @@
 //! Requests from callers: their permissions, and the parts that hold them while they are pending.
 
 pub(super) mod authority;
+mod fairness;
 pub(super) mod forward;
 pub(super) mod full_disk;
 pub(super) mod metadata_cache;
@@ -12,5 +13,4 @@ mod queue;
 pub(super) mod reads;
 pub(super) mod replies;
 pub(super) mod throttle;
-mod turns;
 pub(super) mod waiting_queries;

@@ -26,15 +26,15 @@ impl Submitted {
         cx: &mut Context,
         authorize: Authorize<'_>,
     ) -> Result<Option<Stamp>, Reply> {
-        let stamp = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
-        let Proposal::Metadata(command) = &self.proposal else { return Ok(stamp) };
+        let caller_info = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
+        let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // The topic may be in the log already, with a name that the client may not touch.
         let is_unknown = |topic: &TopicId| cx.metadata().topic(*topic).is_none();
         let unknown =
-            topic_of(command).filter(is_unknown).filter(|_| stamp.is_some_and(|it| it.is_restricted));
+            topic_of(command).filter(is_unknown).filter(|_| caller_info.is_some_and(|it| it.is_restricted));
         let judged =
             unknown.map_or_else(|| cx.metadata().judge(command), |id| Err(Refusal::TopicUnknown(id)));
-        judged.map(|()| None).map_err(|refusal| cx.refuse_change(refusal, is_ahead(cx, command)))
+        judged.map(|()| None).map_err(|refusal| cx.reject_metadata_change(refusal, is_ahead(cx, command)))
     }
 
     fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<Stamp>, Rejection> {
@@ -43,10 +43,10 @@ impl Submitted {
         };
         check_sender(cx, sender, Rank::Client)?;
         let permissions = permissions_of(cx, &cx.access.policy, sender);
-        let stamp = Stamp { caller: sender.principal, is_restricted: permissions.is_some() };
+        let caller_info = Stamp { caller: sender.principal, is_restricted: permissions.is_some() };
         match (&self.proposal, permissions) {
             (Proposal::Once { ticket, .. }, _)
-                if cx.cluster_state.session_table().is_foreign(&stamp, ticket) =>
+                if cx.cluster_state.session_table().is_foreign(&caller_info, ticket) =>
             {
                 let caller = sender.principal;
                 let session = ticket.session;
@@ -76,7 +76,7 @@ impl Submitted {
             }
             (Proposal::Once { .. } | Proposal::Open { .. }, Some(_)) | (_, None) => {}
         }
-        Ok(cx.has_access_control().then_some(stamp))
+        Ok(cx.has_access_control().then_some(caller_info))
     }
 }
 

@@ -3,11 +3,11 @@
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
+use super::fairness::Fairness;
 use super::full_disk;
 use super::permissions::Authorize;
 use super::queue::Queue;
 use super::throttle::Throttle;
-use super::turns::Turns;
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
@@ -32,29 +32,29 @@ const SUCCESSOR_FACTOR: u32 = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Proposals {
     pub(in crate::node) throttle: Throttle,
-    pub(in crate::node) turns: Turns,
+    pub(in crate::node) fairness: Fairness,
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index, with the term in which they were appended.
     appended: SortedMap<LogIndex, (Term, RequestId)>,
     /// Time until which this former leader waits for its successor to commit them.
-    awaits_until: Option<Instant>,
+    successor_deadline: Option<Instant>,
     /// Whether the databases were full at the last step.
     was_full: bool,
-    last_foreign: u64,
+    last_forwarded: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
-    foreign: SortedMap<RequestId, (NodeId, CallId)>,
+    forwarded: SortedMap<RequestId, (NodeId, CallId)>,
 }
 
 impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
-        self.last_foreign += 1;
-        let id = compat::ids::forwarded(self.last_foreign);
-        self.foreign.insert(id, (from, call));
+        self.last_forwarded += 1;
+        let id = compat::ids::forwarded(self.last_forwarded);
+        self.forwarded.insert(id, (from, call));
         id
     }
 
-    pub(in crate::node) fn under_way(&self) -> usize {
+    pub(in crate::node) fn in_flight(&self) -> usize {
         self.throttle.len() + self.queued.len() + self.appended.len()
     }
 
@@ -105,18 +105,18 @@ impl Proposals {
     }
 
     /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
-    fn give_up_uncertain(&mut self, cx: &mut Context) {
+    fn abandon_uncertain(&mut self, cx: &mut Context) {
         let certain = cx
             .indexes()
             .filter(|_| cx.driver.runs_executor)
             .map(|indexes| indexes.commit.min(indexes.persisted));
-        self.give_up_after(cx, certain.unwrap_or_default());
+        self.abandon_after(cx, certain.unwrap_or_default());
     }
 
     /// Answers the callers of the entries after an index: their outcome is unknown.
-    fn give_up_after(&mut self, cx: &mut Context, index: LogIndex) {
+    fn abandon_after(&mut self, cx: &mut Context, index: LogIndex) {
         for (_, id) in self.appended.split_off(&index.next()).into_values() {
-            let reply = cx.unknown();
+            let reply = cx.unknown_outcome();
             self.answer(cx, id, reply);
         }
     }
@@ -134,33 +134,33 @@ impl Proposals {
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
         let mut buffer = BytesMut::with_capacity(length.min(2 * PROPOSAL_BYTES_MAX));
-        let mut chunk = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
         for (id, submitted) in queued {
             let command = match submitted.check(cx, authorize) {
-                Ok(stamp) => submitted.proposal.seal_into(&mut buffer, time, stamp.as_ref()),
-                Err(objection) => {
-                    self.answer(cx, id, objection);
+                Ok(caller_info) => submitted.proposal.seal_into(&mut buffer, time, caller_info.as_ref()),
+                Err(reply) => {
+                    self.answer(cx, id, reply);
                     continue;
                 }
             };
-            if bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX) && !chunk.is_empty() {
-                cx.handle_raft(raft::Input::Propose(core::mem::take(&mut chunk)));
+            if bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX) && !batch.is_empty() {
+                cx.handle_raft(raft::Input::Propose(core::mem::take(&mut batch)));
                 bytes = 0;
             }
             bytes += command.len();
-            chunk.push(raft::Proposal { id, command });
+            batch.push(raft::Proposal { id, command });
         }
-        if !chunk.is_empty() {
-            cx.handle_raft(raft::Input::Propose(chunk));
+        if !batch.is_empty() {
+            cx.handle_raft(raft::Input::Propose(batch));
         }
     }
 
-    pub(in crate::node) fn note_appended(&mut self, cx: &mut Context, first: Position, ids: Vec<RequestId>) {
+    pub(in crate::node) fn on_appended(&mut self, cx: &mut Context, first: Position, ids: Vec<RequestId>) {
         let mut index = first.index;
         for id in ids {
             if let Some((_, replaced)) = self.appended.insert(index, (first.term, id)) {
-                let reply = cx.unknown();
+                let reply = cx.unknown_outcome();
                 self.answer(cx, replaced, reply);
             }
             cx.stats.appended += 1;
@@ -191,18 +191,18 @@ impl Proposals {
         let reply = match applied {
             Some(applied) if term == at.term => {
                 let reply = reply_to(cx, applied);
-                cx.replies.bounded(reply).unwrap_or_else(|| cx.unknown())
+                cx.replies.within_budget(reply).unwrap_or_else(|| cx.unknown_outcome())
             }
             // Another leader's entry has replaced this proposal.
-            Some(_) | None => cx.unknown(),
+            Some(_) | None => cx.unknown_outcome(),
         };
         self.answer(cx, id, reply);
     }
 
     /// Answers a request of a caller of this node, or of another node that has forwarded it.
     pub(in crate::node) fn answer(&mut self, cx: &mut Context, id: RequestId, reply: Reply) {
-        self.throttle.note_answered(id);
-        match self.foreign.remove(&id) {
+        self.throttle.on_answered(id);
+        match self.forwarded.remove(&id) {
             Some((node, call)) => {
                 cx.send_to(node, PeerMessage::Forwarded { call, reply: Box::new(reply) });
             }
@@ -214,33 +214,33 @@ impl Proposals {
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let queued = self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due));
-        queued.into_iter().chain(self.throttle.deadline(cx)).chain(self.awaits_until).min()
+        queued.into_iter().chain(self.throttle.deadline(cx)).chain(self.successor_deadline).min()
     }
 
     /// The drain after the timeout proposes the commands that are due.
     fn handle_timeout(&mut self, cx: &mut Context) {
         cx.reports.expire_throttling(cx.now);
-        if self.awaits_until.take_if(|until| *until <= cx.now).is_some() && !cx.leads() {
-            self.give_up_uncertain(cx);
+        if self.successor_deadline.take_if(|until| *until <= cx.now).is_some() && !cx.leads() {
+            self.abandon_uncertain(cx);
         }
     }
 
     /// A snapshot has replaced the entries that callers still waited for.
     fn handle_restored(&mut self, cx: &mut Context) {
-        self.give_up_after(cx, LogIndex::default());
+        self.abandon_after(cx, LogIndex::default());
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        self.give_up_after(cx, LogIndex::default());
+        self.abandon_after(cx, LogIndex::default());
     }
 
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last = self.appended.last_key_value();
-        if last.is_some_and(|(_, (term, _))| cx.transferred_in == Some(*term)) {
-            self.awaits_until.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_FACTOR);
+        if last.is_some_and(|(_, (term, _))| cx.transfer_term == Some(*term)) {
+            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_FACTOR);
         } else {
-            self.give_up_uncertain(cx);
+            self.abandon_uncertain(cx);
         }
         self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, true);
         for (id, _) in self.queued.take() {
@@ -261,6 +261,6 @@ fn reply_to(cx: &mut Context, applied: Applied) -> Reply {
         Applied::Opened(session) => Reply::Opened { session },
         Applied::Expired => Reply::Expired,
         Applied::Metadata(ordered) => Reply::Ordered { at: ordered.at, answer: Box::new(ordered.answer) },
-        Applied::Listed(..) | Applied::Malformed => cx.unknown(),
+        Applied::Listed(..) | Applied::Malformed => cx.unknown_outcome(),
     }
 }

@@ -27,13 +27,13 @@ pub(in crate::node) struct Queue {
     /// Size of the proposals in bytes.
     bytes: usize,
     /// Time at which the first of them must be appended.
-    until: Option<Instant>,
+    due_at: Option<Instant>,
 }
 
 impl Queue {
     pub(in crate::node) fn push(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
         self.bytes += submitted.proposal.sealed_bytes();
-        self.until.get_or_insert(now + WAIT_MAX);
+        self.due_at.get_or_insert(now + WAIT_MAX);
         self.proposals.push((id, submitted));
     }
 
@@ -43,7 +43,7 @@ impl Queue {
 
     /// Returns the time at which the proposals must be appended, unless they are appended before.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.until
+        self.due_at
     }
 
     /// Takes all proposals if it is time to append them. Also returns their size in bytes.
@@ -55,7 +55,7 @@ impl Queue {
         let may_wait = in_flight >= IN_FLIGHT_MIN
             && self.proposals.len() < in_flight
             && self.bytes < BYTES_MAX
-            && self.until.is_some_and(|until| now < until);
+            && self.due_at.is_some_and(|until| now < until);
         let bytes = self.bytes;
         (!may_wait).then(|| (self.take(), bytes))
     }

@@ -67,7 +67,7 @@ pub(in crate::node) enum ReadRequest {
     /// The complete metadata.
     Metadata,
     /// Changes of the metadata after an index.
-    News {
+    MetadataChanges {
         /// Last index that the caller has.
         after: LogIndex,
     },
@@ -96,7 +96,7 @@ impl ReadRequest {
             | ReadRequest::VirtualNodes
             | ReadRequest::Access(..)
             | ReadRequest::Metadata
-            | ReadRequest::News { .. }
+            | ReadRequest::MetadataChanges { .. }
             | ReadRequest::Status
             | ReadRequest::Answered(_)
             | ReadRequest::Entries { .. } => 0,
@@ -116,14 +116,14 @@ pub(in crate::node) struct Backlog {
 pub(in crate::node) struct Repeated(pub(in crate::node) Backlog);
 
 impl Repeated {
-    pub(in crate::node) fn note_queued(&mut self, query: &Query) {
+    pub(in crate::node) fn on_queued(&mut self, query: &Query) {
         if query.seen.is_some() {
             self.0.requests += 1;
             self.0.bytes += query.bytes.len();
         }
     }
 
-    pub(in crate::node) fn note_taken(&mut self, query: &Query) {
+    pub(in crate::node) fn on_dequeued(&mut self, query: &Query) {
         if query.seen.is_some() {
             self.0.requests -= 1;
             self.0.bytes -= query.bytes.len();
@@ -135,13 +135,13 @@ impl Repeated {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Replies {
     /// Status requests.
-    urgent: VecDeque<RequestId>,
-    asked: VecDeque<(RequestId, ReadRequest)>,
+    status_requests: VecDeque<RequestId>,
+    queued: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `asked`.
-    asked_bytes: usize,
+    queued_bytes: usize,
     pub(in crate::node) repeated: Repeated,
     /// Bytes of answers in this turn, without those to commands.
-    pub(in crate::node) made_bytes: usize,
+    pub(in crate::node) reply_bytes: usize,
     /// Bytes of answers to commands in this turn.
     applied_bytes: usize,
 }
@@ -149,29 +149,29 @@ pub(in crate::node) struct Replies {
 impl Replies {
     /// Returns the number of requests that wait for their turn.
     pub(in crate::node) fn waiting(&self) -> usize {
-        self.urgent.len() + self.asked.len()
+        self.status_requests.len() + self.queued.len()
     }
 
     /// Begins a turn: the limits on bytes start again from zero.
     pub(in crate::node) fn begin_turn(&mut self) {
-        self.made_bytes = 0;
+        self.reply_bytes = 0;
         self.applied_bytes = 0;
     }
 
     /// Queues a request that can be answered.
-    pub(in crate::node) fn push(&mut self, id: RequestId, question: ReadRequest) {
-        if matches!(question, ReadRequest::Status) {
-            return self.urgent.push_back(id);
+    pub(in crate::node) fn push(&mut self, id: RequestId, request: ReadRequest) {
+        if matches!(request, ReadRequest::Status) {
+            return self.status_requests.push_back(id);
         }
-        self.asked_bytes += question.length();
-        if let ReadRequest::State(query) = &question {
-            self.repeated.note_queued(query);
+        self.queued_bytes += request.length();
+        if let ReadRequest::State(query) = &request {
+            self.repeated.on_queued(query);
         }
-        self.asked.push_back((id, question));
+        self.queued.push_back((id, request));
     }
 
     /// Returns the answer to a command, or `None` if this turn has reached its limit.
-    pub(in crate::node) fn bounded(&mut self, reply: Reply) -> Option<Reply> {
+    pub(in crate::node) fn within_budget(&mut self, reply: Reply) -> Option<Reply> {
         if reply.bulk() > 0 && self.applied_bytes >= APPLIED_BYTES_MAX {
             return None;
         }
@@ -181,31 +181,31 @@ impl Replies {
 
     /// Returns the size of the queue, without the status requests.
     pub(in crate::node) fn backlog(&self) -> Backlog {
-        Backlog { requests: self.asked.len(), bytes: self.asked_bytes }
+        Backlog { requests: self.queued.len(), bytes: self.queued_bytes }
     }
 
     /// Checks that another request may be pending, beside all of these.
-    pub(in crate::node) fn has_room(
+    pub(in crate::node) fn has_capacity(
         &self,
-        question: &ReadRequest,
+        request: &ReadRequest,
         pending: Backlog,
         limits: &Limits,
     ) -> bool {
-        if matches!(question, ReadRequest::Status) {
-            return self.urgent.len() < STATUS_MAX;
+        if matches!(request, ReadRequest::Status) {
+            return self.status_requests.len() < STATUS_MAX;
         }
-        pending.requests < limits.reads_max && pending.bytes + question.length() <= limits.reads_bytes_max
+        pending.requests < limits.reads_max && pending.bytes + request.length() <= limits.reads_bytes_max
     }
 
     pub(in crate::node) fn take(&mut self) -> Option<(RequestId, ReadRequest)> {
-        if let Some(id) = self.urgent.pop_front() {
+        if let Some(id) = self.status_requests.pop_front() {
             return Some((id, ReadRequest::Status));
         }
-        let (id, question) = self.asked.pop_front()?;
-        self.asked_bytes -= question.length();
-        if let ReadRequest::State(query) = &question {
-            self.repeated.note_taken(query);
+        let (id, request) = self.queued.pop_front()?;
+        self.queued_bytes -= request.length();
+        if let ReadRequest::State(query) = &request {
+            self.repeated.on_dequeued(query);
         }
-        Some((id, question))
+        Some((id, request))
     }
 }

@@ -60,7 +60,7 @@ impl Throttle {
     }
 
     /// Checks that another command would not have to wait too long.
-    pub(in crate::node) fn has_room(&self) -> bool {
+    pub(in crate::node) fn has_capacity(&self) -> bool {
         self.cost().saturating_mul(saturating_u32(self.held.len())) < WAIT_MAX
     }
 
@@ -69,22 +69,23 @@ impl Throttle {
     }
 
     /// Adapts the window after the state machine has applied some commands.
-    pub(in crate::node) fn note_applied(&mut self, cx: &Context, commands: u64, took: Duration) {
+    pub(in crate::node) fn on_applied(&mut self, cx: &Context, commands: u64, elapsed: Duration) {
         let Ok(sixteenths @ 1..) = u32::try_from(commands * 16) else { return };
         let (time, before) = self.spent;
-        self.spent = (time - time / 4 + took, before - before / 4 + sixteenths);
+        self.spent = (time - time / 4 + elapsed, before - before / 4 + sixteenths);
         let target = cx.config.timing.election_timeout.start / 2;
-        let most = usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
+        let window_max =
+            usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
         let window = self.window.unwrap_or(FIRST_WINDOW);
         let wanted = (self.released.len() + self.held.len()).saturating_mul(2);
-        self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(most).max(WINDOW_MIN));
+        self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(window_max).max(WINDOW_MIN));
     }
 
     /// Takes the next command, if the window has room for it beside the `timers` under way.
     pub(super) fn release(&mut self, cx: &Context, timers: u32) -> Option<(RequestId, Submitted)> {
         let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
         let is_open = is_open && !self.held.is_empty() && majority_keeps_up(cx);
-        let is_open = is_open && self.has_room_after_timers(cx, timers);
+        let is_open = is_open && self.has_space_after_timers(cx, timers);
         let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
         let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
@@ -94,12 +95,12 @@ impl Throttle {
 
     /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
     /// only while a majority keeps up.
-    pub(in crate::node) fn is_turn_of_timer(&self, cx: &Context, due_since: Instant) -> bool {
+    pub(in crate::node) fn may_fire_timer(&self, cx: &Context, due_since: Instant) -> bool {
         self.held.front().is_none_or(|(since, ..)| *since > due_since) && majority_keeps_up(cx)
     }
 
     /// Returns whether a database has room for one more call after so many timers, beside the commands under way.
-    pub(in crate::node) fn has_room_after_timers(&self, cx: &Context, timers: u32) -> bool {
+    pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timers: u32) -> bool {
         cx.database.admits_after(self.released_cost + u64::from(timers) * cx.database.cost(0))
     }
 
@@ -108,7 +109,7 @@ impl Throttle {
         self.held.pop_front_if(|(since, ..)| is_final || *since + WAIT_MAX <= now).map(|(_, id, _)| id)
     }
 
-    pub(super) fn note_answered(&mut self, id: RequestId) {
+    pub(super) fn on_answered(&mut self, id: RequestId) {
         self.released_cost -= self.released.remove(&id).unwrap_or_default();
     }
 

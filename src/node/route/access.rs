@@ -31,7 +31,7 @@ impl Change {
 
 impl Core<'_> {
     /// Raft -> policy: reads what has come into the log.
-    pub(super) fn note_policy_changes(&mut self, persist: &Persist) {
+    pub(super) fn track_policy_changes(&mut self, persist: &Persist) {
         let cx = &mut self.cx;
         let replaced = persist.entries.first().filter(|_| !cx.leads()).map(|first| first.at.index);
         if let Some(from) = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(replaced) {
@@ -62,7 +62,7 @@ impl Core<'_> {
     /// Appends an operator's end of sessions. The reply follows when it is applied.
     pub(super) fn end_sessions(&mut self, id: RequestId, termination: Termination) {
         if termination.sessions.len() > SESSIONS_PER_PAGE {
-            return self.cx.refuse_request(id, Rejection::Forbidden);
+            return self.cx.reject_request(id, Rejection::Forbidden);
         }
         if let Err(reply) = self.admit_change(ACCESS_CHANGES) {
             return self.cx.reply(id, reply);
@@ -72,7 +72,7 @@ impl Core<'_> {
         self.cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
         let last = self.cx.last_index();
         if last > before {
-            self.cx.access.note_termination(last);
+            self.cx.access.record_termination(last);
         }
     }
 
@@ -85,7 +85,7 @@ impl Core<'_> {
         let has_level =
             cx.metadata().feature_level() >= level || (level == ACCESS_CONTROL && cx.has_access_control());
         let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
-        let is_busy = cx.access.under_way() >= PENDING_MAX || self.state.leaving.is_closed();
+        let is_busy = cx.access.in_flight() >= PENDING_MAX || self.state.leaving.is_closed();
         if is_busy || (may_be_behind && !has_level) {
             return Err(cx.reject(Rejection::Busy));
         }
@@ -97,7 +97,7 @@ impl Core<'_> {
 
     pub(super) fn handle_access_query(&mut self, id: RequestId, sender: &Arc<Sender>, query: AccessQuery) {
         match query {
-            AccessQuery::Sessions(..) if !self.cx.leads() => self.cx.refuse_request(id, self.cx.not_leader()),
+            AccessQuery::Sessions(..) if !self.cx.leads() => self.cx.reject_request(id, self.cx.not_leader()),
             AccessQuery::OwnGrants | AccessQuery::Sessions(..) => {
                 self.handle_query(id, ReadRequest::Access(Arc::clone(sender), query));
             }

@@ -42,8 +42,8 @@ impl Core<'_> {
                 break;
             }
         }
-        self.note_progress(before);
-        self.state.snapshots.note_applied(self.cx.applied);
+        self.propagate_changes(before);
+        self.state.snapshots.on_applied(self.cx.applied);
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
         raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
@@ -67,7 +67,7 @@ impl Core<'_> {
         let host = &mut self.host;
         let comparison = &mut self.state.comparison;
         let partitions_before = self.cx.metadata().partitions();
-        let mut ended = 0;
+        let mut sessions_ended = 0;
         let version = self.cx.cluster_state.version();
         let mut control_entry = None;
         let mut failure = None;
@@ -79,14 +79,14 @@ impl Core<'_> {
             let Some(effect) = effect else { return Bytes::new() };
             let answer = host.change(&context, effect).map_err(|error| failure = Some(error));
             match effect {
-                Effect::Command(_) => comparison.add(at.index, answer.as_deref().unwrap_or_default()),
-                Effect::SessionEnd(_) => ended += 1,
+                Effect::Command(_) => comparison.add_answer(at.index, answer.as_deref().unwrap_or_default()),
+                Effect::SessionEnd(_) => sessions_ended += 1,
                 Effect::Raise(_) | Effect::Timer => {}
             }
             answer.unwrap_or_default()
         });
-        effort::spend(10 * to_u64(ended));
-        self.cx.note_work(ended);
+        effort::spend(10 * to_u64(sessions_ended));
+        self.cx.count_work(sessions_ended);
         if let Some(error) = failure {
             self.halt(Halt::StateMachineFailed(self.failure(error)));
             return applied;
@@ -98,10 +98,10 @@ impl Core<'_> {
         match &applied {
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
-                self.state.audits.note_command(entry.len());
-                self.cx.database.note_command(entry.len());
-                self.state.comparison.plan(&self.cx);
-                self.state.snapshots.note_smaller(self.cx.now);
+                self.state.audits.count_command(entry.len());
+                self.cx.database.count_command(entry.len());
+                self.state.comparison.schedule_mark(&self.cx);
+                self.state.snapshots.retry_soon_if_full(self.cx.now);
                 // A leader has counted the command when it admitted it.
                 if !self.cx.leads() {
                     self.state.snapshots.charge(at.index, entry.len());
@@ -118,8 +118,8 @@ impl Core<'_> {
             }
             Applied::Metadata(ordered) => {
                 let metadata = self.cx.cluster_state.metadata();
-                self.cx.note_work(metadata.examined(&ordered.answer, &ordered.deltas, partitions_before));
-                self.note_ordered(ordered);
+                self.cx.count_work(metadata.examined(&ordered.answer, &ordered.deltas, partitions_before));
+                self.on_metadata_applied(ordered);
             }
             Applied::Opened(_) | Applied::Expired | Applied::Malformed => {}
         }
@@ -127,8 +127,8 @@ impl Core<'_> {
     }
 
     /// Passes an applied metadata command to the parts, and reports what it has changed.
-    fn note_ordered(&mut self, ordered: &Ordered) {
-        self.state.each(|part| part.handle_ordered(&mut self.cx, ordered));
+    fn on_metadata_applied(&mut self, ordered: &Ordered) {
+        self.state.each(|part| part.handle_metadata_applied(&mut self.cx, ordered));
         if ordered.deltas.is_empty() {
             return;
         }
@@ -154,7 +154,7 @@ impl Core<'_> {
     }
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
-    pub(super) fn note_progress(&mut self, after: LogIndex) {
+    pub(super) fn propagate_changes(&mut self, after: LogIndex) {
         let watched = self.state.waiting_queries.watched(after);
         let Some(progress) = self.host.progress(watched) else { return };
         match progress.deadline {
@@ -189,14 +189,17 @@ impl Core<'_> {
                 if !cx.driver.runs_executor {
                     effort::spend(TIMER_EFFORT);
                     // Any call of a burst may be slow, so each one ends its step.
-                    cx.fill_step();
+                    cx.exhaust_step_budget();
                 }
-                cx.database.note_command(0);
-                state.comparison.note_timer(cx);
+                cx.database.count_command(0);
+                state.comparison.on_timer_applied(cx);
             }
             ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
             ControlEntry::Audit => {
-                if state.audits.note_audit(cx) && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
+                if state.audits.on_audit_applied(cx)
+                    && cx.driver.runs_jobs
+                    && state.state_transfer.is_current(cx)
+                {
                     state.verdict.begin_audit(cx);
                     self.schedule_next(TaskKind::Audit);
                 }
@@ -204,16 +207,16 @@ impl Core<'_> {
             ControlEntry::Compare { node, versions, mark, hashes } => {
                 state.comparison.compare_hashes(cx, &state.binary_versions, node, versions, mark, hashes);
                 let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
-                state.verdict.note_claim(cx, node, mark, hashes, has_caught_up);
+                state.verdict.record_claim(cx, node, mark, hashes, has_caught_up);
                 if let Some(hash) = hashes.state {
-                    state.audits.note_claim(mark, (node, versions, hash));
+                    state.audits.record_claim(mark, (node, versions, hash));
                 }
                 self.report_audit();
             }
             ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
-            ControlEntry::SetFactor(change) => self.note_factor_change(change),
+            ControlEntry::SetFactor(change) => self.on_factor_change(change),
             ControlEntry::Identify(_)
             | ControlEntry::BeginLineage(_)
             | ControlEntry::RanBeside(..)
@@ -228,28 +231,28 @@ impl Core<'_> {
         let mark = cx.applied;
         let mut answers = state.comparison.answers;
         let hashed = host.hash_state(state.comparison.hash_options(cx), &mut answers);
-        state.comparison.note_length(mark, hashed.length);
-        cx.note_work(MARK_WORK);
+        state.comparison.record_length(mark, hashed.length);
+        cx.count_work(MARK_WORK);
         let hashes = Hashes { answers, state: hashed.hash.clone().unwrap_or_default() };
-        state.audits.note_mark(hashed.hash != Ok(None));
+        state.audits.on_mark(hashed.hash != Ok(None));
         match hashed.hash {
-            Err(error) => state.snapshots.note_unreadable(cx, mark, error.0),
-            Ok(Some(_)) => state.snapshots.note_readable(mark),
+            Err(error) => state.snapshots.record_unreadable(cx, mark, error.0),
+            Ok(Some(_)) => state.snapshots.record_readable(mark),
             Ok(None) => {}
         }
-        state.comparison.note_hashes(cx, &state.binary_versions, mark, hashes);
+        state.comparison.record_hashes(cx, &state.binary_versions, mark, hashes);
         state.verdict.begin_mark(cx);
-        state.verdict.note_hashes(cx, cx.config.id, mark, hashes);
+        state.verdict.record_hashes(cx, cx.config.id, mark, hashes);
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
-    pub(super) fn handle_audited(&mut self, found: Option<StateDigest>) {
+    pub(super) fn handle_audited(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
-        let Some(at) = state.audits.end(cx, found) else { return };
-        match found {
+        let Some(at) = state.audits.end(cx, digest) else { return };
+        match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                state.verdict.note_hashes(cx, cx.config.id, at, hashes);
+                state.verdict.record_hashes(cx, cx.config.id, at, hashes);
                 self.publish_audit();
                 self.report_audit();
             }

@@ -67,16 +67,16 @@ impl Core<'_> {
 
     /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
-        let has_entries = !self.cx.lacks_state && self.state.executor.note_backlog(&self.cx);
+        let has_entries = !self.cx.lacks_state && self.state.executor.track_backlog(&self.cx);
         self.answer_renewals();
         if self.state.executor.kind().is_some() {
             return;
         }
-        let room = self.room_for_read_only_calls();
+        let capacity = self.read_only_call_capacity();
         let kind = (self.state.executor.next.take())
             .or_else(|| self.may_restore().then_some(TaskKind::Restore))
             .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(TaskKind::Freeze))
-            .or_else(|| self.state.executor.choose(has_entries, room));
+            .or_else(|| self.state.executor.choose(has_entries, capacity));
         let Some(mut kind) = kind.filter(|_| self.halted.is_none()) else { return };
         // No change of the policy is applied during a task.
         if let TaskKind::ReadOnly(queued) = &mut kind {
@@ -89,11 +89,11 @@ impl Core<'_> {
     }
 
     /// Returns the number of read-only calls that the next task may have. Those for a database wait instead of being rejected.
-    fn room_for_read_only_calls(&self) -> usize {
+    fn read_only_call_capacity(&self) -> usize {
         match (self.cx.is_on_disk, self.state.state_transfer.is_current(&self.cx)) {
             (false, _) => usize::MAX,
             (true, false) => 0,
-            (true, true) => self.state.executor.room_for_frozen(),
+            (true, true) => self.state.executor.frozen_query_capacity(),
         }
     }
 
@@ -124,7 +124,7 @@ impl Core<'_> {
         if !entries.first().is_some_and(|entry| self.cx.cluster_state.is_only_own(entry)) {
             return false;
         }
-        self.cx.note_work(1);
+        self.cx.count_work(1);
         self.apply_committed(entries);
         true
     }
@@ -138,7 +138,7 @@ impl Core<'_> {
         Some(match self.state.executor.kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
-                entries: apart_from_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
+                entries: split_at_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
                 watched: self.state.waiting_queries.watched(self.cx.applied),
             },
             TaskKind::ReadOnly(queued) => ExecutorTask::ReadOnly {
@@ -166,19 +166,19 @@ impl Core<'_> {
 
     /// Continues after the executor has carried out this many entries or read-only calls of its task.
     pub(super) fn handle_executed(&mut self, count: usize) {
-        let Some((kind, took)) = self.state.executor.end(self.cx.now) else { return };
+        let Some((kind, elapsed)) = self.state.executor.end(self.cx.now) else { return };
         self.host.take_back();
-        self.complete(kind, count, took);
+        self.complete(kind, count, elapsed);
         self.host.drop_unused_results();
     }
 
-    fn complete(&mut self, kind: TaskKind, count: usize, took: Duration) {
+    fn complete(&mut self, kind: TaskKind, count: usize, elapsed: Duration) {
         match kind {
             TaskKind::Apply => {
                 let before = self.cx.stats.applied;
-                self.cx.note_work(count);
+                self.cx.count_work(count);
                 self.apply_committed(self.next_entries(count.min(ENTRIES_MAX)));
-                self.state.proposals.throttle.note_applied(&self.cx, self.cx.stats.applied - before, took);
+                self.state.proposals.throttle.on_applied(&self.cx, self.cx.stats.applied - before, elapsed);
             }
             TaskKind::ReadOnly(queued) => {
                 let mut queued = queued.into_iter();
@@ -214,9 +214,9 @@ impl Core<'_> {
 
 /// Keeps the entries before the first timer, or else the timers at the start. The commands before a slow timer are then answered
 /// before it runs, and its time does not count as theirs.
-fn apart_from_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
-    let fires = |entry: &Entry| entry.command().is_some_and(|it| is_timer(it));
-    let begins_with_timer = entries.first().is_some_and(fires);
-    entries.truncate(entries.iter().take_while(|entry| fires(entry) == begins_with_timer).count());
+fn split_at_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
+    let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|it| is_timer(it));
+    let begins_with_timer = entries.first().is_some_and(is_timer_entry);
+    entries.truncate(entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count());
     entries
 }

@@ -18,12 +18,12 @@ impl Core<'_> {
             }
             LocalInput::Gossip(input) => self.handle_gossip(input),
             LocalInput::WallClock(wall) => {
-                state.replica_host.note_wall_clock(cx.now, wall);
-                state.gossiping.note_wall_clock(cx, wall);
+                state.replica_host.on_wall_clock(cx.now, wall);
+                state.gossiping.on_wall_clock(cx, wall);
             }
             LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
-            LocalInput::Stamp(lineage) => state.lineages.stamp = lineage,
+            LocalInput::Stamp(lineage) => state.lineages.announced_lineage = lineage,
             LocalInput::Store(result) => self.handle_store_result(result),
         }
     }
@@ -62,7 +62,7 @@ impl Core<'_> {
                     self.request_snapshot();
                 }
             }
-            StoreResult::RoomIsBack => state.each(|part| part.handle_room(cx)),
+            StoreResult::SpaceFreed => state.each(|part| part.handle_space_freed(cx)),
         }
     }
 
@@ -77,12 +77,12 @@ impl Core<'_> {
             JobResult::DatabaseUnreadable { reader, reason } => {
                 self.handle_unreadable_database(reader, reason)
             }
-            JobResult::PieceRead { to, piece } => state.state_transfer.handle_served(cx, to, piece),
+            JobResult::ChunkRead { to, chunk } => state.state_transfer.handle_chunk_read(cx, to, chunk),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
             JobResult::Exported { key, result, data } => {
                 state.exports.handle_result(cx, key, result, &data);
                 if result == ExportResult::Complete {
-                    cx.database.note_success(DatabaseReader::Backup);
+                    cx.database.record_success(DatabaseReader::Backup);
                 } else if result == ExportResult::Failed {
                     self.handle_unreadable_database(
                         DatabaseReader::Backup,

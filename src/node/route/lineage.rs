@@ -1,8 +1,8 @@
 //! Routes the greetings of other lineages, and stops a node that a later generation has superseded.
 
 use crate::base::id::NodeId;
-use crate::node::membership::lineage::Finding;
-use crate::node::membership::sightings::pass_on;
+use crate::node::membership::lineage::GreetingOutcome;
+use crate::node::membership::sightings::announce_superseded;
 use crate::node::protocol::StoreResult;
 use crate::node::protocol::message::Greeting;
 use crate::node::recovery::marks;
@@ -13,12 +13,12 @@ impl Core<'_> {
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
         let Core { cx, state, .. } = self;
         match state.lineages.handle_greeting(cx, from, greeting) {
-            Finding::Nothing => {}
-            Finding::Runs => state.sightings.note_running(cx, from),
-            Finding::LaterGeneration { answered_at } => {
-                state.sightings.note_claim(cx, from, greeting, answered_at)
+            GreetingOutcome::Nothing => {}
+            GreetingOutcome::SameLineage => state.sightings.record_running(cx, from),
+            GreetingOutcome::LaterGeneration { answered_at } => {
+                state.sightings.record_claim(cx, from, greeting, answered_at)
             }
-            Finding::Claimed => state.other_clusters.handle_claim(cx, from),
+            GreetingOutcome::Claimed => state.other_clusters.handle_claim(cx, from),
         }
     }
 
@@ -39,28 +39,28 @@ impl Core<'_> {
 
     /// Checks that no other cluster would make this one lose a change.
     pub(super) fn check_accepts_changes(&self) -> Result<(), Rejection> {
-        self.state.other_clusters.check_gives_way(&self.cx)?;
+        self.state.other_clusters.check_accepts_writes(&self.cx)?;
         if self.state.sightings.expects_halt() { Err(Rejection::Busy) } else { Ok(()) }
     }
 
     /// Halts for a later generation. The driver learns of it when the reason is durable.
     fn stop_for(&mut self, superseded: Superseded) {
-        pass_on(&mut self.cx, superseded.by);
-        self.cx.gate.end_with(marks::of_stop(&superseded));
+        announce_superseded(&mut self.cx, superseded.by);
+        self.cx.gate.append_final_mark(marks::of_stop(&superseded));
         self.halt(Halt::Superseded(superseded));
         self.flush();
     }
 
     /// Store -> gate: continues with the writes that a node which has halted still waits for.
-    pub(in crate::node) fn continue_last_write(&mut self, result: &StoreResult) {
-        if !self.cx.gate.awaits_last() {
+    pub(in crate::node) fn continue_final_write(&mut self, result: &StoreResult) {
+        if !self.cx.gate.awaits_final_batch() {
             return;
         }
         if let StoreResult::Written(id) = result {
             self.cx.gate.written(*id);
             self.flush();
         } else if matches!(result, StoreResult::WriteFailed { .. }) {
-            self.cx.gate.give_up_last();
+            self.cx.gate.abandon_final_batch();
         }
         self.report_halt();
     }

@@ -15,15 +15,15 @@ use crate::raft::{self, Membership, Recovered};
 
 impl Core<'_> {
     /// Heartbeat -> controller, or registrations in a cluster without partitioning.
-    pub(super) fn handle_heartbeat(&mut self, from: NodeId, beat: Heartbeat) {
-        if let Some(registration) = self.state.control.handle_heartbeat(&mut self.cx, from, beat) {
-            self.state.registrations.note_features(&mut self.cx, &registration);
+    pub(super) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
+        if let Some(registration) = self.state.control.handle_heartbeat(&mut self.cx, from, heartbeat) {
+            self.state.registrations.on_registration(&mut self.cx, &registration);
         }
     }
 
     pub(super) fn route_formation(&mut self, output: formation::Output) {
         match output {
-            formation::Output::Record(standing) => self.record_standing(standing),
+            formation::Output::Record(formation_state) => self.record_formation_state(formation_state),
             formation::Output::Send { to, message } => self.send_formation(to, message),
             formation::Output::Refused(refusal) => self.cx.event(Event::FormationRefused(refusal)),
         }
@@ -31,17 +31,19 @@ impl Core<'_> {
 
     /// Formation -> gate: makes a formation state durable before peers learn of it. A new member's first snapshot is
     /// written in the same batch.
-    fn record_standing(&mut self, standing: FormationState) {
-        let birth = match &standing {
-            FormationState::Formed(voters) => Some(gate::birth(self.birth_of(voters))),
-            FormationState::Joined { .. } => self.state.snapshots.first.as_ref().map(gate::first_of),
+    fn record_formation_state(&mut self, formation_state: FormationState) {
+        let birth = match &formation_state {
+            FormationState::Formed(voters) => Some(gate::birth(self.initial_snapshot(voters))),
+            FormationState::Joined { .. } => {
+                self.state.snapshots.first_state.as_ref().map(gate::first_state_of_joiner)
+            }
             FormationState::Fresh
             | FormationState::Pledged(_)
             | FormationState::Joining { .. }
             | FormationState::Damaged
             | FormationState::Removed => None,
         };
-        self.cx.gate.record(standing, birth);
+        self.cx.gate.record(formation_state, birth);
     }
 
     /// Formation -> gate -> peers.
@@ -58,12 +60,12 @@ impl Core<'_> {
         match self.cx.formation.standing() {
             FormationState::Formed(voters) => {
                 let voters = voters.clone();
-                self.begin_consensus(self.birth_of(&voters));
-                self.cx.founded = Some(self.cx.now);
+                self.begin_consensus(self.initial_snapshot(&voters));
+                self.cx.bootstrapped_at = Some(self.cx.now);
                 self.cx.event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {
-                if let Some(first) = self.state.snapshots.first.take() {
+                if let Some(first) = self.state.snapshots.first_state.take() {
                     self.start_raft(first).expect("what a leader sent contradicts nothing");
                     self.cx.event(Event::TakenIn);
                 }
@@ -107,9 +109,9 @@ impl Core<'_> {
             return cx.notify(from, token, Notice::Refused(refusal));
         }
         let is_member = cx.is_member(from);
-        let objection =
-            if is_member { Some(Ok(())) } else { state.binary_versions.objection_to_binary(cx, from) };
-        match next_join_step(cx, &state.tracker, from, &listing, life, objection) {
+        let compatibility =
+            if is_member { Some(Ok(())) } else { state.binary_versions.check_joiner_binary(cx, from) };
+        match next_join_step(cx, &state.tracker, from, &listing, life, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
             JoinStep::List(listing) => record_listing(cx, from, listing),
@@ -124,13 +126,13 @@ impl Core<'_> {
             JoinStep::HandOver => state.tracker.hand_over_to_best(cx),
         }
         // A node whose disk was damaged again must not begin with what is sent to the disk before.
-        let is_listed = self.cx.listed(from).is_some_and(|listed| listed.token == token);
+        let is_listed = self.cx.member_record(from).is_some_and(|listed| listed.token == token);
         let begins = self.state.transfers.admission_of(from).filter(|_| is_listed);
         self.cx.notify(from, token, Notice::Noted { begins });
     }
 
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.
-    pub(super) fn note_membership(&mut self, membership: Membership) {
+    pub(super) fn on_membership_change(&mut self, membership: Membership) {
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
             if let Some(address) = self.cx.links.address_of(node).cloned() {
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
@@ -143,7 +145,7 @@ impl Core<'_> {
 
     pub(super) fn handle_formation_message(&mut self, from: NodeId, message: formation::Message) {
         if let formation::Message::Greeting { address, .. } = &message
-            && !self.state.lineages.has_greeted_as_foreign(&self.cx, from)
+            && !self.state.lineages.is_known_as_foreign(&self.cx, from)
         {
             self.cx.add_temporary_peer(from, address);
         }

@@ -18,8 +18,8 @@ pub(super) mod start;
 mod stored;
 
 use super::executor::host::ClientPayload;
-use super::health::readiness::answer_probe;
-use super::membership::join::is_to_us;
+use super::health::readiness::respond_to_probe;
+use super::membership::join::is_addressed_to_this_node;
 use super::membership::lineage::{Source, may_cross};
 use super::parts::Part;
 use super::requests::authority::Rank;
@@ -40,13 +40,13 @@ impl Core<'_> {
         self.install_restored();
         let is_behind = self.state.executor.is_behind(&self.cx);
         let is_leaving = self.state.leaving.is_closed();
-        let timers = self.state.lease_timer.timers_under_way(&self.cx);
+        let timers = self.state.lease_timer.timers_in_flight(&self.cx);
         self.state.proposals.release_held(&mut self.cx, timers, is_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Command(command))
         };
         self.state.proposals.propose_queued(&mut self.cx, authorize);
-        self.state.lease_timer.fire_in_turn(&mut self.cx, &self.state.proposals.throttle);
+        self.state.lease_timer.fire_due_timers(&mut self.cx, &self.state.proposals.throttle);
         self.state.forwards.send(&mut self.cx);
         self.begin_reads();
         while let Some(output) = self.cx.formation.poll() {
@@ -58,14 +58,14 @@ impl Core<'_> {
             self.route_log();
         }
         self.route_gossip();
-        if let Some(beat) = self.state.heartbeat.beat_if_urgent(&mut self.cx) {
-            self.handle_heartbeat(beat.registration.node, beat);
+        if let Some(heartbeat) = self.state.heartbeat.poll_heartbeat(&mut self.cx) {
+            self.handle_heartbeat(heartbeat.registration.node, heartbeat);
         }
         if self.halted.is_some() {
             return;
         }
         self.finish_incoming_snapshot();
-        self.state.readiness.note_applied(&self.cx);
+        self.state.readiness.on_applied(&self.cx);
         self.state.snapshots.free_garbage(&mut self.cx);
         self.consider_measurement();
         self.flush();
@@ -86,8 +86,8 @@ impl Core<'_> {
     ///
     /// A driver passes many inputs before it drains the node. Those after the electing vote find a leader, so the parts must
     /// already know of the election: cluster time, for example, begins to run there.
-    pub(super) fn route_standing(&mut self, before: Option<raft::SoftState>) {
-        if self.cx.standing() == before {
+    pub(super) fn route_soft_state(&mut self, before: Option<raft::SoftState>) {
+        if self.cx.soft_state() == before {
             return;
         }
         while self.halted.is_none()
@@ -105,20 +105,20 @@ impl Core<'_> {
         }
         if let Some(batch) = self.cx.gate.flush() {
             self.cx.stats.writes += 1;
-            self.cx.gate.write_began = Some(self.cx.now);
+            self.cx.gate.write_started_at = Some(self.cx.now);
             self.cx.outputs.push_back(Output::Write(batch));
         }
     }
 
     fn route_raft(&mut self, output: raft::Output) {
         if let raft::Output::Persist(persist) = &output {
-            self.note_policy_changes(persist);
+            self.track_policy_changes(persist);
         }
         let Core { cx, state, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
-                state.time_keeper.note_logged(cx, &persist);
-                state.snapshots.note_logged(&persist);
+                state.time_keeper.on_persist(cx, &persist);
+                state.snapshots.on_persist(&persist);
                 if let Some(durable) = cx.gate.persist(persist) {
                     cx.handle_raft(raft::Input::Persisted(durable));
                 }
@@ -143,12 +143,12 @@ impl Core<'_> {
                 }
             }
             raft::Output::Commit(entries) => self.apply_committed(entries),
-            raft::Output::Appended { first, ids } => state.proposals.note_appended(cx, first, ids),
+            raft::Output::Appended { first, ids } => state.proposals.on_appended(cx, first, ids),
             raft::Output::Declined { ids, reason } => state.proposals.decline(cx, &ids, reason),
             raft::Output::ReadAt { round, index } => self.end_reads(round, Some(index)),
             raft::Output::ReadLost { round } => self.end_reads(round, None),
-            raft::Output::Standing(standing) => self.note_standing(standing),
-            raft::Output::Membership(membership) => self.note_membership(membership),
+            raft::Output::Standing(soft_state) => self.on_soft_state_change(soft_state),
+            raft::Output::Membership(membership) => self.on_membership_change(membership),
             raft::Output::Refused { from, refusal } => {
                 if refusal.is_alarming() {
                     cx.event(Event::Alarm { from, refusal });
@@ -163,16 +163,16 @@ impl Core<'_> {
     }
 
     /// Raft -> parts: handles a change of role, term or leader.
-    fn note_standing(&mut self, standing: raft::SoftState) {
+    fn on_soft_state_change(&mut self, soft_state: raft::SoftState) {
         self.state.each(|part| part.handle_leader_lost(&mut self.cx));
-        if standing.role == Role::Leader {
+        if soft_state.role == Role::Leader {
             self.cx.stats.elections_won += 1;
         } else {
             self.state.each(|part| part.handle_not_leading(&mut self.cx));
         }
-        self.state.each(|part| part.handle_standing(&mut self.cx, standing));
+        self.state.each(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
         self.publish_audit();
-        self.cx.event(Event::Standing(standing));
+        self.cx.event(Event::Standing(soft_state));
     }
 
     /// Reads -> raft: asks a majority to confirm the queued reads.
@@ -192,7 +192,7 @@ impl Core<'_> {
 
     /// Metadata -> replicas -> snapshots, and all that replicas ask for. Returns whether the Raft log may have new entries.
     fn route_replicas(&mut self) -> bool {
-        self.state.replica_host.pass_on_changes(&self.cx);
+        self.state.replica_host.propagate_metadata_changes(&self.cx);
         if self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots) {
             self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
             self.consider_snapshot();
@@ -205,7 +205,7 @@ impl Core<'_> {
         while let Some(output) = self.cx.swim.as_mut().and_then(|swim| swim.poll()) {
             match output {
                 swim::Output::Event(event) => {
-                    self.note_gossip(event);
+                    self.on_gossip_event(event);
                     self.cx.event(Event::Gossip(event));
                 }
                 output @ (swim::Output::Datagram { .. }
@@ -216,7 +216,7 @@ impl Core<'_> {
         }
     }
 
-    pub(super) fn note_gossip(&mut self, event: swim::Event) {
+    pub(super) fn on_gossip_event(&mut self, event: swim::Event) {
         match event {
             swim::Event::Dead(node) | swim::Event::Left(node) if node != self.cx.config.id => {
                 self.handle_unreachable(node);
@@ -246,7 +246,7 @@ impl Core<'_> {
 
     /// Link -> formation: reports which node answers at an address, according to its certificate.
     pub(super) fn handle_link(&mut self, name: PeerName, state: LinkState) {
-        if !self.cx.links.note(&name, state.clone()) {
+        if !self.cx.links.set_state(&name, state.clone()) {
             return;
         }
         match state {
@@ -254,17 +254,17 @@ impl Core<'_> {
             LinkState::Up { node }
                 if self.cx.was_removed(node) && !self.cx.needed_links().contains(&name) =>
             {
-                self.state.lineages.note_connected(&mut self.cx, &name);
+                self.state.lineages.on_connected(&mut self.cx, &name);
             }
             LinkState::Up { node } => {
                 if node != self.cx.config.id {
-                    self.state.lineages.note_connected(&mut self.cx, &name);
+                    self.state.lineages.on_connected(&mut self.cx, &name);
                     // Parts of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.binary_versions.introduce_to(&mut self.cx, node);
                     self.state.gossiping.introduce_to(&mut self.cx, node);
-                    self.state.lease_timer.share_time(&self.cx);
-                    self.state.join.note_connected(&self.cx);
+                    self.state.lease_timer.announce_time_soon(&self.cx);
+                    self.state.join.on_connected(&self.cx);
                 }
                 self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
             }
@@ -275,9 +275,9 @@ impl Core<'_> {
     }
 
     /// Message -> formation, raft, or the part of the node that waits for it.
-    pub(super) fn handle_message(&mut self, from: NodeId, stamp: Option<Lineage>, message: PeerMessage) {
+    pub(super) fn handle_message(&mut self, from: NodeId, lineage: Option<Lineage>, message: PeerMessage) {
         let Core { cx, state, .. } = self;
-        let source = state.lineages.source_of(cx, from, stamp, &message);
+        let source = state.lineages.source_of(cx, from, lineage, &message);
         let is_refused = match source {
             Source::Foreign if !may_cross(cx, &message) => true,
             // What is known about another node with its ID must not silence a member.
@@ -300,7 +300,7 @@ impl Core<'_> {
             return;
         }
         if source != Source::Foreign {
-            state.diagnosis.hear(from);
+            state.diagnosis.record_message(from);
         }
         self.route_message(from, message);
     }
@@ -316,13 +316,13 @@ impl Core<'_> {
             PeerMessage::Announce { listing, life, proves } => {
                 self.take_join_step(from, listing, life, proves)
             }
-            PeerMessage::Notice { to, token, notice } if is_to_us(cx, to, token) => {
+            PeerMessage::Notice { to, token, notice } if is_addressed_to_this_node(cx, to, token) => {
                 self.handle_notice(from, notice)
             }
-            PeerMessage::Beat(beat) => self.handle_heartbeat(from, *beat),
+            PeerMessage::Beat(heartbeat) => self.handle_heartbeat(from, *heartbeat),
             PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
             PeerMessage::DiskReport(report) => state.control.handle_disk_report(cx, from, report),
-            PeerMessage::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
+            PeerMessage::Alterations(alterations) => state.control.handle_alterations(cx, from, alterations),
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_stalled() => cx.stats.stalled += 1,
             PeerMessage::Replicas(traffic) => {
                 if let Some(replicas) = &mut state.replica_host.replicas {
@@ -331,7 +331,7 @@ impl Core<'_> {
             }
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address } => {
-                state.diagnosis.note_invitation(cx, from, address);
+                state.diagnosis.on_gossip_invitation(cx, from, address);
                 state.gossiping.handle(cx, swim::Input::Met { id: from, address });
             }
             PeerMessage::Dismissed { node } if node == cx.config.id => {
@@ -340,7 +340,7 @@ impl Core<'_> {
             PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
             PeerMessage::Sighting(sighting) => state.sightings.handle_report(cx, from, *sighting),
-            PeerMessage::Superseded(by) => state.sightings.note_halt(cx, from, by),
+            PeerMessage::Superseded(by) => state.sightings.on_peer_halted(cx, from, by),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
             }
@@ -356,29 +356,31 @@ impl Core<'_> {
             PeerMessage::ReadIndexAt { call, .. }
                 if call != cx.call_id(call.number) || cx.leader() != Some(from) => {}
             PeerMessage::ReadIndexAt { call, index } => self.end_reads(call.number, index),
-            PeerMessage::Probe(probe) => answer_probe(cx, from, probe),
-            PeerMessage::ProbeAnswer { probe, commit } => {
-                state.leadership.reach.note_answer(cx, from);
+            PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
+            PeerMessage::ProbeResponse { probe, commit } => {
+                state.leadership.reach.record_response(cx, from);
                 state.readiness.handle_answer(cx, from, probe, commit);
             }
-            PeerMessage::Introduction(introduction) => state.binary_versions.meet(cx, from, introduction),
-            PeerMessage::Behind => cx.note_behind(from),
-            PeerMessage::Fitness(fitness) => cx.note_fitness(from, fitness),
-            PeerMessage::CommandLimit(limit) => cx.note_command_limit(from, limit),
-            PeerMessage::Unreached(members) => state.leadership.reach.note_report(cx, from, members),
+            PeerMessage::Introduction(introduction) => {
+                state.binary_versions.handle_introduction(cx, from, introduction)
+            }
+            PeerMessage::Behind => cx.record_behind(from),
+            PeerMessage::Fitness(fitness) => cx.record_fitness(from, fitness),
+            PeerMessage::CommandLimit(limit) => cx.record_command_limit(from, limit),
+            PeerMessage::Unreached(members) => state.leadership.reach.record_report(cx, from, members),
             PeerMessage::HashPoll(poll) => self.handle_hash_poll(from, poll),
             PeerMessage::OlderCluster { node, is_final } => {
-                state.other_clusters.hear_verdict(cx, from, node, is_final)
+                state.other_clusters.handle_verdict(cx, from, node, is_final)
             }
-            PeerMessage::ClusterAge { time, .. } => state.other_clusters.hear_time(cx, from, time),
-            PeerMessage::EqualAges => state.other_clusters.hear_tie(cx, from),
+            PeerMessage::ClusterAge { time, .. } => state.other_clusters.handle_cluster_age(cx, from, time),
+            PeerMessage::EqualAges => state.other_clusters.handle_equal_ages(cx, from),
         }
     }
 
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
         let Core { cx, state, .. } = self;
         if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
-            state.other_clusters.note_refused_member(cx, from);
+            state.other_clusters.on_refused_by_leader(cx, from);
         }
         state.join.handle_notice(cx, from, notice);
     }
@@ -410,10 +412,10 @@ impl Core<'_> {
         } else if self.cx.is_stalled() {
             self.cx.stats.stalled += 1;
         } else {
-            self.state.tracker.hear(&self.cx, from);
-            self.state.time_keeper.hear_leader(&self.cx, from);
+            self.state.tracker.record_message(&self.cx, from);
+            self.state.time_keeper.record_message(&self.cx, from);
             if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
-                self.state.leadership.reach.note_answer(&self.cx, from);
+                self.state.leadership.reach.record_response(&self.cx, from);
             }
             let is_append = matches!(message.body, raft::Body::Append { .. });
             let needs_state = is_append || message.body == raft::Body::TimeoutNow;
@@ -432,9 +434,9 @@ impl Core<'_> {
     /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
     pub(super) fn handle_written(&mut self, id: WriteId) {
         let released = self.cx.gate.written(id);
-        self.state.diagnosis.note_written(&self.cx);
-        self.cx.gate.write_began = None;
-        self.state.gossiping.note_boot_is_durable(&mut self.cx);
+        self.state.diagnosis.record_write(&self.cx);
+        self.cx.gate.write_started_at = None;
+        self.state.gossiping.on_batch_durable(&mut self.cx);
         if let Some(number) = released.ready {
             self.cx.handle_raft(raft::Input::Persisted(number));
         }
@@ -442,15 +444,15 @@ impl Core<'_> {
         for outbound in released.outbound_messages {
             self.cx.send(outbound);
         }
-        if released.snapshot {
+        if released.has_snapshot {
             self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.is_full_for_records());
         }
-        if released.standing {
+        if released.has_formation_state {
             self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
             self.begin_membership();
         }
-        if released.snapshot {
-            self.state.state_transfer.note_checkpoint(&self.cx);
+        if released.has_snapshot {
+            self.state.state_transfer.record_checkpoint(&self.cx);
         }
     }
 

@@ -85,26 +85,26 @@ impl Core<'_> {
     /// Appends a change of a replication factor. The reply follows when it is applied.
     pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
         let Core { cx, state, .. } = self;
-        if cx.standing().is_none_or(|standing| standing.leader != Some(cx.config.id)) {
-            return cx.refuse_request(id, cx.not_leader());
+        if cx.soft_state().is_none_or(|soft_state| soft_state.leader != Some(cx.config.id)) {
+            return cx.reject_request(id, cx.not_leader());
         }
         let is_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
         if is_behind
             || state.leaving.is_closed()
-            || state.proposals.under_way() >= cx.config.limits.proposals_max
+            || state.proposals.in_flight() >= cx.config.limits.proposals_max
         {
-            return cx.refuse_request(id, Rejection::Busy);
+            return cx.reject_request(id, Rejection::Busy);
         }
         let partition = PartitionId { topic: change.topic, number: 0 };
         if let Err(PartitionRequestError::Denied(reason)) =
             check_records(cx, sender, TopicAccess::Manage, partition)
         {
-            return cx.refuse_request(id, Rejection::Denied(reason));
+            return cx.reject_request(id, Rejection::Denied(reason));
         }
         if let Err(refusal) = cx.metadata().check_factor(change) {
             let is_older =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
-            let reply = cx.refuse_change(refusal, is_older || cx.may_create(change.topic));
+            let reply = cx.reject_metadata_change(refusal, is_older || cx.may_create(change.topic));
             return cx.reply(id, reply);
         }
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
@@ -112,11 +112,11 @@ impl Core<'_> {
     }
 
     /// Reports that such a change was applied. Clients cannot replay it, so they fetch the metadata again.
-    pub(super) fn note_factor_change(&mut self, change: FactorChange) {
+    pub(super) fn on_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
-        cx.note_work(cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len()));
+        cx.count_work(cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len()));
         state.watchers.restart(cx);
-        state.control.note_factor_change(cx);
+        state.control.on_factor_change(cx);
         cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

@@ -22,7 +22,7 @@ use crate::node::requests::full_disk;
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::awaits_ring_size;
-use crate::node::upgrades::features::may_raise;
+use crate::node::upgrades::features::check_level_raise;
 use crate::node::{CallId, Caller, Core, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
@@ -31,15 +31,15 @@ impl Core<'_> {
         let sender = match from {
             Requester::Role(role) => self.cx.access.sender_of(role),
             Requester::Named(_) if compat::ids::is_reserved(id) => {
-                return self.cx.refuse_request(id, Rejection::Forbidden);
+                return self.cx.reject_request(id, Rejection::Forbidden);
             }
             Requester::Named(sender) => sender,
         };
-        self.cx.access.seen.note(&sender);
+        self.cx.access.seen.record(&sender);
         let allowed = check_sender(&self.cx, &sender, Rank::needed_for(&request));
         match allowed.and_then(|()| if request.is_change() { self.check_accepts_changes() } else { Ok(()) }) {
             Ok(()) => self.serve_request(id, sender, request),
-            Err(rejection) => self.cx.refuse_request(id, rejection),
+            Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
@@ -47,9 +47,11 @@ impl Core<'_> {
     fn follow_metadata(&mut self, id: RequestId, after: LogIndex) {
         let Core { cx, state, .. } = self;
         match state.readiness.current_until(cx) {
-            None if cx.raft.is_some() => cx.refuse_request(id, Rejection::Unconfirmed),
-            Some(until) if after >= state.watchers.last_news() => state.watchers.watch(cx, id, after, until),
-            Some(_) | None => self.queue_question(id, ReadRequest::News { after }),
+            None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
+            Some(until) if after >= state.watchers.last_change_index() => {
+                state.watchers.watch(cx, id, after, until)
+            }
+            Some(_) | None => self.queue_read(id, ReadRequest::MetadataChanges { after }),
         }
     }
 
@@ -62,20 +64,20 @@ impl Core<'_> {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
             RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
-            RemoteRequest::QueryStale(bytes) => self.queue_question(id, query(sender, bytes)),
-            RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.refuse_request(id, Rejection::Busy),
+            RemoteRequest::QueryStale(bytes) => self.queue_read(id, query(sender, bytes)),
+            RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.reject_request(id, Rejection::Busy),
             RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
             RemoteRequest::Explain { node } => state.control.explain(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
-                state.replica_host.handle_ask(cx, id, sender, partition, epoch, request)
+                state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
             }
             RemoteRequest::Exchange(_, exchange) => {
                 state.replica_host.handle_exchange(cx, id, sender, exchange)
             }
             RemoteRequest::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
-                None => cx.refuse_request(id, Rejection::NotFormed),
+                None => cx.reject_request(id, Rejection::NotFormed),
             },
             RemoteRequest::AddMember { node, address, votes } => {
                 state.tracker.add_member(cx, &state.proposals, id, node, address, votes)
@@ -84,16 +86,16 @@ impl Core<'_> {
                 state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
             RemoteRequest::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
-            RemoteRequest::Status => self.queue_question(id, ReadRequest::Status),
+            RemoteRequest::Status => self.queue_read(id, ReadRequest::Status),
             RemoteRequest::WriteFlight => {
-                cx.refuse_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
+                cx.reject_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
             RemoteRequest::Entries { from, limit } => {
-                self.queue_question(id, ReadRequest::Entries { from, limit })
+                self.queue_read(id, ReadRequest::Entries { from, limit })
             }
             RemoteRequest::Node(request) => self.serve_node_request(id, &sender, request),
             RemoteRequest::Unknown => cx.reply(id, cx.node_reply(&NodeReply::Empty)),
-            RemoteRequest::Illegal => cx.refuse_request(id, Rejection::Forbidden),
+            RemoteRequest::Illegal => cx.reject_request(id, Rejection::Forbidden),
         }
     }
 
@@ -156,13 +158,13 @@ impl Core<'_> {
             return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
         }
         let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
-        self.cx.refuse_request(id, rejection);
+        self.cx.reject_request(id, rejection);
     }
 
     /// Handles a proposal that another node has forwarded to the leader of `term`.
     pub(super) fn handle_forward(&mut self, from: NodeId, call: CallId, term: Term, submitted: Submitted) {
-        let leads = |standing: SoftState| standing.role == Role::Leader && standing.term == term;
-        if !self.cx.standing().is_some_and(leads) {
+        let leads = |soft_state: SoftState| soft_state.role == Role::Leader && soft_state.term == term;
+        if !self.cx.soft_state().is_some_and(leads) {
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
@@ -191,7 +193,7 @@ impl Core<'_> {
     /// Checks that this node is the leader and may append a proposal.
     fn admit(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
         let limits = self.cx.config.limits;
-        let Some(standing) = self.cx.standing() else { return Err(Rejection::NotFormed) };
+        let Some(soft_state) = self.cx.soft_state() else { return Err(Rejection::NotFormed) };
         if proposal.command().is_some_and(Bytes::is_empty) && !self.is_renewal(proposal) {
             return Err(Rejection::Empty);
         }
@@ -203,7 +205,7 @@ impl Core<'_> {
                 limit: in_bytes(limits.command_bytes_max),
             });
         }
-        if standing.role != Role::Leader {
+        if soft_state.role != Role::Leader {
             return Err(self.cx.not_leader());
         }
         if self.state.leaving.is_closed() {
@@ -211,22 +213,22 @@ impl Core<'_> {
         }
         let free = limits
             .proposals_max
-            .saturating_sub(self.state.proposals.under_way() + self.size_checks_waiting());
-        if !self.state.proposals.turns.admit(self.cx.now, free, proposal) {
+            .saturating_sub(self.state.proposals.in_flight() + self.pending_growth_checks());
+        if !self.state.proposals.fairness.admit(self.cx.now, free, proposal) {
             return Err(Rejection::Busy);
         }
         if proposal.command().is_some() && !self.state.binary_versions.knows_version(&self.cx) {
             return Err(Rejection::Busy);
         }
-        if has_command(proposal) && !self.state.proposals.throttle.has_room() {
+        if has_command(proposal) && !self.state.proposals.throttle.has_capacity() {
             return Err(Rejection::Busy);
         }
         self.check_accepts_changes()?;
-        may_raise(&self.cx, proposal)
+        check_level_raise(&self.cx, proposal)
     }
 
     /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
-    fn size_checks_waiting(&self) -> usize {
+    fn pending_growth_checks(&self) -> usize {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
             self.state.executor.waiting().requests
         } else {

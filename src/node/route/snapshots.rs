@@ -9,10 +9,10 @@ use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
 use crate::node::executor::TaskKind;
-use crate::node::executor::calls::Unrestored;
+use crate::node::executor::calls::RestoreFailure;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
-use crate::node::snapshots::transfer::{excessive_length, transfer_done};
+use crate::node::snapshots::transfer::{oversized_snapshot, send_transfer_done};
 use crate::node::{Core, Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
@@ -49,7 +49,7 @@ impl Core<'_> {
     /// Message -> transfers. Reports a snapshot that is above the limit.
     pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
         let Core { cx, state, .. } = self;
-        let excessive = excessive_length(cx, &state.join, &state.snapshots, from, &message);
+        let excessive = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
         if let Some((index, bytes)) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
             let limit = cx.config.limits.snapshot_state_bytes_max;
             state.snapshots.refuse(cx.now, index, NotReady::SnapshotTooLarge { bytes, limit });
@@ -68,7 +68,7 @@ impl Core<'_> {
             let decoder = self.inline_decoder();
             let rules = self.state.binary_versions.own.clone();
             self.cx.jobs.begin_to_join(parts, meta.checksum, decoder, rules);
-            return self.state.snapshots.hand_out(&mut self.cx, SnapshotTask::Joining(from, meta));
+            return self.state.snapshots.request_job(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
         let state = jobs::join(parts, meta.checksum);
         self.state.snapshots.handle_joined(&mut self.cx, from, meta, state);
@@ -88,7 +88,7 @@ impl Core<'_> {
                 if state.is_empty() {
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
-                    self.state.audits.note_length(cx, state.len());
+                    self.state.audits.record_length(cx, state.len());
                 }
                 snapshots.save_own(cx, Snapshot { at, membership, state })
             }
@@ -118,7 +118,7 @@ impl Core<'_> {
                     progress.filter(|(node, _)| running.contains(node)).collect();
                 // Raft does not know of the first snapshot of a joining node.
                 needed.extend(self.state.transfers.receivers().map(|(node, at)| (node, at.next())));
-                self.state.snapshots.keep_own(&mut self.cx, snapshot, &needed);
+                self.state.snapshots.compact_with(&mut self.cx, snapshot, &needed);
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
@@ -157,8 +157,8 @@ impl Core<'_> {
     ) -> ((NodeId, Term), Result<(), Refusal>) {
         let Some(raft) = &self.cx.raft else { return (sender, Ok(())) };
         // A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
-        let standing = raft.standing();
-        let (from, term) = standing.leader.map_or(sender, |leader| (leader, standing.term));
+        let soft_state = raft.standing();
+        let (from, term) = soft_state.leader.map_or(sender, |leader| (leader, soft_state.term));
         ((from, term), raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership))
     }
 
@@ -170,7 +170,7 @@ impl Core<'_> {
         };
         let ((from, term), mut admitted) = self.admit_received((*from, *term), snapshot);
         let snapshot = snapshot.clone();
-        if admitted == Err(Refusal::SnapshotBehind) && self.cx.skips_to(snapshot.at.index) {
+        if admitted == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
             raft.commit_snapshot(snapshot.at);
             if !self.has_durable_entry(snapshot.at) {
@@ -181,7 +181,7 @@ impl Core<'_> {
         match admitted.map(|()| self.state.binary_versions.check_snapshot(&snapshot)) {
             Ok(Ok(())) => return true,
             Ok(Err(other)) => self.halt(Halt::OtherRules(other)),
-            Err(Refusal::SnapshotBehind) => transfer_done(&mut self.cx, from, term, &snapshot),
+            Err(Refusal::SnapshotBehind) => send_transfer_done(&mut self.cx, from, term, &snapshot),
             Err(_) => {}
         }
         self.state.snapshots.task = None;
@@ -209,19 +209,19 @@ impl Core<'_> {
         let before = self.cx.applied;
         match self.replace_state(&snapshot, decoded) {
             Ok(()) => {
-                self.state.audits.note_length(&mut self.cx, snapshot.state.len());
-                self.note_restored(snapshot.at);
-                self.note_progress(before);
+                self.state.audits.record_length(&mut self.cx, snapshot.state.len());
+                self.on_restored(snapshot.at);
+                self.propagate_changes(before);
                 if !self.halts_if_outdated() && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
                     return self.install_restored();
                 }
             }
-            Err(Unrestored::Error(error)) => {
+            Err(RestoreFailure::Error(error)) => {
                 self.state.snapshots.refuse(self.cx.now, snapshot.at.index, NotReady::SnapshotUnreadable);
                 self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
-            Err(Unrestored::Panic(panic)) => {
+            Err(RestoreFailure::Panic(panic)) => {
                 self.halt(Halt::StateMachineFailed(failure_in(&snapshot, panic.message)))
             }
         }
@@ -232,7 +232,7 @@ impl Core<'_> {
         &mut self,
         snapshot: &Snapshot,
         decoded: Option<&mut Restored>,
-    ) -> Result<(), Unrestored> {
+    ) -> Result<(), RestoreFailure> {
         if let Some((cluster_state, decoded)) = decoded
             && self.host.exchange(decoded)?
         {
@@ -241,7 +241,7 @@ impl Core<'_> {
             return Ok(());
         }
         if self.inline_decoder().is_some() {
-            jobs::note_decoding(&snapshot.state);
+            jobs::count_decoding_effort(&snapshot.state);
         }
         let cluster_state = self.host.restore(&snapshot.state, snapshot.at == raft::BIRTH)?;
         let earlier = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
@@ -262,27 +262,27 @@ impl Core<'_> {
             let from = *from;
             let term = *term;
             let snapshot = snapshot.clone();
-            transfer_done(&mut self.cx, from, term, &snapshot);
+            send_transfer_done(&mut self.cx, from, term, &snapshot);
             self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
             self.state.snapshots.task = None;
-            self.state.snapshots.keep_own(&mut self.cx, snapshot, &SortedMap::new());
+            self.state.snapshots.compact_with(&mut self.cx, snapshot, &SortedMap::new());
             return self.state.reads.serve(&mut self.cx);
         }
         let ((from, term), Ok(())) = self.admit_received((*from, *term), snapshot) else { return };
         let snapshot = snapshot.clone();
-        self.state.snapshots.note_installed(&mut self.cx, snapshot.clone());
+        self.state.snapshots.on_installed(&mut self.cx, snapshot.clone());
         if self.cx.raft.is_none() {
             let hard_state = HardState { term, vote: None, commit: snapshot.at.index };
-            self.state.snapshots.first = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
+            self.state.snapshots.first_state = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
             return self.cx.formation.handle(self.cx.now, formation::Input::TakenIn);
         }
         self.cx.applied_bytes = 0;
-        transfer_done(&mut self.cx, from, term, &snapshot);
+        send_transfer_done(&mut self.cx, from, term, &snapshot);
         self.cx.handle_raft(raft::Input::Install { from, term, snapshot });
         self.state.reads.serve(&mut self.cx);
     }
 
-    fn note_restored(&mut self, at: Position) {
+    fn on_restored(&mut self, at: Position) {
         self.cx.applied = at.index;
         self.state.each(|part| part.handle_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
@@ -294,19 +294,19 @@ impl Core<'_> {
 
     /// Restores the state from the durable snapshot when the node starts.
     pub(in crate::node) fn resume(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
-        self.replace_state(&snapshot, None).map_err(|unrestored| match unrestored {
-            Unrestored::Error(error) => StartError::Snapshot(error),
-            Unrestored::Panic(panic) => failure_in(&snapshot, panic.message).into(),
+        self.replace_state(&snapshot, None).map_err(|failure| match failure {
+            RestoreFailure::Error(error) => StartError::Snapshot(error),
+            RestoreFailure::Panic(panic) => failure_in(&snapshot, panic.message).into(),
         })?;
-        self.note_restored(snapshot.at);
-        self.state.audits.note_length(&mut self.cx, snapshot.state.len());
+        self.on_restored(snapshot.at);
+        self.state.audits.record_length(&mut self.cx, snapshot.state.len());
         self.cx.jobs.checksum(&snapshot.state);
         self.cx.snapshot = Some(snapshot);
         Ok(())
     }
 
     /// Returns the first snapshot of a new cluster.
-    pub(super) fn birth_of(&self, voters: &formation::VoterSet) -> Snapshot {
+    pub(super) fn initial_snapshot(&self, voters: &formation::VoterSet) -> Snapshot {
         let state = self.cx.cluster_state.snapshot(&self.host.initial_state());
         let membership = Membership::of_voters(voters.voters().iter().copied());
         Snapshot { at: raft::BIRTH, membership, state }

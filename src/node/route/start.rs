@@ -12,7 +12,7 @@ use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
 /// Checks the configuration and the durable state, and builds the parts. [`Core::recover`] follows.
 pub(in crate::node) fn parts(
-    founding: Founding,
+    bootstrap_policy: Founding,
     config: Config,
     seed: Seed,
     durable: &Durable,
@@ -21,7 +21,7 @@ pub(in crate::node) fn parts(
 ) -> Result<(Context, State), StartError> {
     let config = config.checked()?;
     if let Some(gossip) = &config.gossip {
-        gossip.plan(config.id, durable.boot, Vec::new()).validate()?;
+        gossip.swim_config(config.id, durable.boot, Vec::new()).validate()?;
     }
     let boot = boot_after(durable, seed);
     if durable.standing == formation::FormationState::Removed {
@@ -30,12 +30,12 @@ pub(in crate::node) fn parts(
     if let Some(superseded) = durable.superseded() {
         return Err(superseded.into());
     }
-    let formation = start_formation(&config, founding, durable.standing.clone(), seed, now)?;
+    let formation = start_formation(&config, bootstrap_policy, durable.standing.clone(), seed, now)?;
     let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
     let database = state_machine.stored().map(|stored| stored.handle().clone());
     database.as_ref().map_or(Ok(()), |database| database.check_directory())?;
     if formation.is_founding() && !config.peers.is_empty() {
-        state.binary_versions.note_initial_state(state_machine)?;
+        state.binary_versions.hash_initial_state(state_machine)?;
     }
     let mut cx = Context::start(config, seed, boot, formation, now);
     cx.is_on_disk = database.is_some();
@@ -56,19 +56,19 @@ impl Core<'_> {
             let hard_state = durable.hard_state;
             let entries = durable.entries;
             // A cluster that has never had a leader is still new.
-            self.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(self.cx.now);
-            let found = Recovered { snapshot, hard_state, entries };
-            let found = recovery::complete(
+            self.cx.bootstrapped_at = (snapshot.at == BIRTH && entries.is_empty()).then_some(self.cx.now);
+            let recovered = Recovered { snapshot, hard_state, entries };
+            let recovered = recovery::complete(
                 &mut self.cx,
                 self.host.get_mut(),
                 &self.state.binary_versions.own,
-                found,
+                recovered,
             )?;
-            self.resume(found.snapshot.clone())?;
+            self.resume(recovered.snapshot.clone())?;
             if let Some(outdated) = upgrades::features::outdated(&self.cx) {
                 return Err(outdated.into());
             }
-            self.start_raft(found)?;
+            self.start_raft(recovered)?;
             let raft = self.cx.raft.as_mut().expect("Raft has just started");
             raft.keep_earlier_promises();
         }
@@ -96,20 +96,23 @@ impl Core<'_> {
 
 fn start_formation(
     config: &Config,
-    founding: Founding,
-    standing: formation::FormationState,
+    bootstrap_policy: Founding,
+    formation_state: formation::FormationState,
     seed: Seed,
     now: Instant,
 ) -> Result<Formation, StartError> {
-    let is_used = founding == Founding::Never && standing.is_founding();
-    let standing = if is_used { formation::FormationState::Fresh } else { standing };
+    let has_stale_pledge = bootstrap_policy == Founding::Never && formation_state.is_founding();
+    let formation_state = if has_stale_pledge { formation::FormationState::Fresh } else { formation_state };
     let address = config.address.clone();
     let peers = config.peers.clone();
-    if founding != Founding::Unrestricted && standing == formation::FormationState::Fresh && peers.is_empty()
+    if bootstrap_policy != Founding::Unrestricted
+        && formation_state == formation::FormationState::Fresh
+        && peers.is_empty()
     {
         return Err(StartError::NoFoundingRecord);
     }
-    let formation = Formation::start(config.id, address, peers, standing, seed, now).restricted_to(founding);
+    let formation = Formation::start(config.id, address, peers, formation_state, seed, now)
+        .restricted_to(bootstrap_policy);
     let cache_time = config.limits.address_cache_time;
     let formation = if cache_time.is_zero() { formation } else { formation.proving_address(cache_time) };
     Ok(formation.listening_for(config.limits.founding_delay))

@@ -28,7 +28,7 @@ impl Core<'_> {
     pub(in crate::node) fn check_database(&mut self, is_alone: bool) -> Result<(), StartError> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
-        self.state.state_transfer.note_checkpoint(&self.cx);
+        self.state.state_transfer.record_checkpoint(&self.cx);
         let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
         let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
         if let Some(gap) = round.report.gap.filter(|_| is_alone) {
@@ -45,7 +45,7 @@ impl Core<'_> {
             StateMessage::Request(number, request) => {
                 state.state_transfer.handle_request(cx, from, number, request)
             }
-            StateMessage::Piece(number, piece) => state.state_transfer.handle_piece(cx, from, number, piece),
+            StateMessage::Chunk(number, chunk) => state.state_transfer.handle_chunk(cx, from, number, chunk),
             StateMessage::WantsSnapshot(index) => self.send_snapshot_from(from, index),
         }
     }
@@ -69,11 +69,11 @@ impl Core<'_> {
     /// Reports a failed read, and ends the work that has waited for it. If the disk is at fault, a write halts the node.
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
         let Core { cx, state, .. } = self;
-        cx.database.note_failure(cx.now, reader);
+        cx.database.record_failure(cx.now, reader);
         cx.event(Event::DatabaseUnreadable { reader, reason });
         match reader {
             DatabaseReader::Audit => _ = state.audits.end(cx, None),
-            DatabaseReader::Transfer(to) => state.state_transfer.handle_served(cx, to, Bytes::new()),
+            DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}
         }
     }
@@ -87,17 +87,17 @@ impl Core<'_> {
                 self.cx.event(Event::ReaderDropped { reader });
             }
         }
-        let found = round.map(|round| round.report.clone()).unwrap_or_default();
+        let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
         let round = round.filter(|_| !self.is_replacing_state());
         if self.state.state_transfer.end_round(&mut self.cx, round) {
-            self.cx.timer = self.cx.timer.into_iter().chain(found.deadline.map(ClusterTime::reaching)).min();
-            self.state.audits.note_rows(&self.cx, found.size);
+            self.cx.timer = self.cx.timer.into_iter().chain(report.deadline.map(ClusterTime::reaching)).min();
+            self.state.audits.record_row_bytes(&self.cx, report.size);
         }
         if self.obstacle() != before || self.cx.database.resources.command_limit != limit_before {
             self.state.leadership.review_soon(&self.cx);
         }
-        if found.wants_snapshot && self.state.snapshots.task.is_none() {
+        if report.wants_snapshot && self.state.snapshots.task.is_none() {
             self.want_snapshot();
         }
     }

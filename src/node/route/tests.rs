@@ -221,11 +221,11 @@ fn halted_node_builds_no_snapshot_and_reports_no_new_leader() {
     node.core_mut().want_snapshot();
     assert!(node.core.state.snapshots.task.is_none());
 
-    let before = node.core.cx.standing();
+    let before = node.core.cx.soft_state();
     let body = Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() };
     node.core_mut().handle_raft_message(id(2), raft::Message { to: id(1), term: Term::new(3), body });
-    assert_ne!(node.core.cx.standing(), before);
-    node.core_mut().route_standing(before);
+    assert_ne!(node.core.cx.soft_state(), before);
+    node.core_mut().route_soft_state(before);
     assert_eq!(settle(&mut node), []);
 }
 
@@ -282,14 +282,14 @@ fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending(
     let termination = Termination { sessions: vec![BIRTH.index], release: Release::AtExpiry };
     node.core_mut().end_sessions(RequestId::new(1), termination.clone());
     settle(&mut node);
-    assert_eq!(node.core.cx.access.under_way(), 1);
+    assert_eq!(node.core.cx.access.in_flight(), 1);
     catch_up(&mut node);
 
     node.core.cx.handle_raft(raft::Input::HandOver(id(2)));
     node.core_mut().end_sessions(RequestId::new(2), termination);
     let replies = replies(settle(&mut node));
     assert_matches!(replies[..], [(2, Reply::Rejected(_))]);
-    assert_eq!(node.core.cx.access.under_way(), 0);
+    assert_eq!(node.core.cx.access.in_flight(), 0);
 }
 
 /// A leader that has applied the creation of a topic with one partition, and has an entry that it has not applied.

@@ -118,7 +118,7 @@ impl Jobs {
     }
 
     /// Notes that the snapshot in progress is the latest one now.
-    pub(in crate::node) fn note_latest(&mut self) {
+    pub(in crate::node) fn promote_next_checksum(&mut self) {
         self.checksum = core::mem::take(&mut self.next_checksum).get().copied();
     }
 
@@ -151,6 +151,6 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
 }
 
 /// Counts the effort to decode a state in a step of the node.
-pub(in crate::node) fn note_decoding(state: &[u8]) {
+pub(in crate::node) fn count_decoding_effort(state: &[u8]) {
     effort::spend(to_u64(state.len() / DECODED_PER_UNIT));
 }

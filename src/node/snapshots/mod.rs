@@ -79,7 +79,7 @@ pub(super) struct Snapshots {
     /// Whether a later snapshot is needed at once: for a member, or to free space on a full disk.
     pub(super) is_wanted: bool,
     /// First Raft state of a node that joins an existing cluster.
-    pub(super) first: Option<Recovered>,
+    pub(super) first_state: Option<Recovered>,
     /// Snapshot in progress.
     pub(super) task: Option<SnapshotTask>,
     /// Index of the last state that was read back, if that failed.
@@ -93,11 +93,11 @@ pub(super) struct Snapshots {
     /// The room of the log at that time, until the disk is no longer full.
     ration: Option<Ration>,
     /// Length of the last state that had no room, in bytes.
-    too_long: usize,
+    failed_state_bytes: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
-    waits_until: Option<Instant>,
+    retry_at: Option<Instant>,
     /// Time between the last two attempts.
-    pause: Duration,
+    backoff: Duration,
     /// The last snapshot of a leader that this node could not use.
     refused: Option<Refused>,
 }
@@ -109,7 +109,7 @@ struct Refused {
     reason: NotReady,
     /// Time before which the node accepts no snapshot.
     until: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// Returns the limit after which a node builds its first snapshot since its start.
@@ -132,7 +132,7 @@ impl Snapshots {
     }
 
     /// Rations the room of the log, if the disk is full.
-    pub(super) fn with_log_room(self, bytes: Option<u64>) -> Snapshots {
+    pub(super) fn with_free_log_bytes(self, bytes: Option<u64>) -> Snapshots {
         let ration = if self.is_store_full { bytes.map(|left| Ration { left, used: 0 }) } else { None };
         Snapshots { ration, ..self }
     }
@@ -147,7 +147,7 @@ impl Snapshots {
     }
 
     /// Notes a write of Raft, which may replace entries that were in the log at the start.
-    pub(super) fn note_logged(&mut self, persist: &raft::Persist) {
+    pub(super) fn on_persist(&mut self, persist: &raft::Persist) {
         let before = persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
         let kept = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(before);
         self.full_at = self.full_at.min(kept.unwrap_or(self.full_at));
@@ -188,14 +188,14 @@ impl Snapshots {
     }
 
     /// Notes that a command was applied on a full disk, which can only have made the state smaller.
-    pub(super) fn note_smaller(&mut self, now: Instant) {
+    pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
         if self.is_store_full {
-            self.waits_until = self.waits_until.map(|until| until.min(now + BACKOFF.min));
+            self.retry_at = self.retry_at.map(|until| until.min(now + BACKOFF.min));
         }
     }
 
     /// Notes that the state at this index could not be read back, and reports it unless that is known.
-    pub(super) fn note_unreadable(&mut self, cx: &mut Context, at: LogIndex, reason: String) {
+    pub(super) fn record_unreadable(&mut self, cx: &mut Context, at: LogIndex, reason: String) {
         if self.unreadable.is_none() {
             cx.event(Event::StateUnreadable { at, reason });
         }
@@ -203,23 +203,23 @@ impl Snapshots {
     }
 
     /// Notes that the state at this index was read back.
-    pub(super) fn note_readable(&mut self, at: LogIndex) {
+    pub(super) fn record_readable(&mut self, at: LogIndex) {
         if self.unreadable.take_if(|unreadable| *unreadable < at).is_some() {
-            self.waits_until = None;
-            self.pause = Duration::ZERO;
+            self.retry_at = None;
+            self.backoff = Duration::ZERO;
         }
     }
 
     /// Ends the pause after a state that could not be read back, because an operator wants to know whether it still cannot.
     pub(super) fn retry_unreadable(&mut self) {
-        self.waits_until.take_if(|_| self.unreadable.is_some());
+        self.retry_at.take_if(|_| self.unreadable.is_some());
     }
 
     /// Notes that a snapshot of the leader could not be used, and accepts none for a while.
     pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
-        let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.pause);
-        let pause = REFUSAL_BACKOFF.after(before);
-        self.refused = Some(Refused { index, reason, until: now + pause, pause });
+        let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
+        let backoff = REFUSAL_BACKOFF.after(before);
+        self.refused = Some(Refused { index, reason, until: now + backoff, backoff });
     }
 
     pub(super) fn refuses(&self, now: Instant) -> bool {
@@ -232,7 +232,7 @@ impl Snapshots {
     }
 
     /// Forgets that snapshot once the log has brought the node as far.
-    pub(super) fn note_applied(&mut self, applied: LogIndex) {
+    pub(super) fn on_applied(&mut self, applied: LogIndex) {
         self.refused.take_if(|refused| refused.index <= applied);
     }
 
@@ -249,27 +249,28 @@ impl Snapshots {
         let bytes = limits.snapshot_bytes.min(room).max(length.saturating_mul(2));
         let is_first = cx.stats.snapshots_built == 0;
         let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
-        let is_long = entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);
-        let is_due = is_long || self.is_wanted;
+        let is_log_long =
+            entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);
+        let is_due = is_log_long || self.is_wanted;
         let is_early = self.is_store_full && applied < self.full_at;
-        let waits = is_early || self.waits_until.is_some_and(|until| cx.now < until);
-        self.task.is_none() && entries > 0 && is_due && !waits
+        let must_wait = is_early || self.retry_at.is_some_and(|until| cx.now < until);
+        self.task.is_none() && entries > 0 && is_due && !must_wait
     }
 
     /// Begins a snapshot of a copy of the current state.
-    pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
+    pub(super) fn build(&mut self, cx: &mut Context, copy: calls::FrozenCopy) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
-        self.waits_until = None;
+        self.retry_at = None;
         let at = raft.applied_position();
         let membership = raft.membership().clone();
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
         cx.applied_bytes = 0;
         self.is_wanted = false;
-        self.hand_out(cx, SnapshotTask::Building(at, membership));
+        self.request_job(cx, SnapshotTask::Building(at, membership));
     }
 
     /// Asks the driver to run the job that was begun for this task.
-    pub(super) fn hand_out(&mut self, cx: &mut Context, task: SnapshotTask) {
+    pub(super) fn request_job(&mut self, cx: &mut Context, task: SnapshotTask) {
         self.task = Some(task);
         cx.has_garbage = false;
         cx.outputs.push_back(Output::BuildSnapshot);
@@ -278,7 +279,7 @@ impl Snapshots {
     pub(super) fn free_garbage(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
             cx.jobs.begin(Bytes::new);
-            self.hand_out(cx, SnapshotTask::Freeing);
+            self.request_job(cx, SnapshotTask::Freeing);
         }
     }
 
@@ -288,16 +289,16 @@ impl Snapshots {
             // The next round of maintenance reports the error of a database.
             if !cx.is_on_disk {
                 let reason = cx.jobs.failure();
-                self.note_unreadable(cx, snapshot.at.index, reason);
+                self.record_unreadable(cx, snapshot.at.index, reason);
             }
             return self.postpone_snapshot(cx);
         }
-        self.note_readable(snapshot.at.index);
+        self.record_readable(snapshot.at.index);
         // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
         // operator has freed some.
         if self.is_store_full
-            && (1..=snapshot.state.len()).contains(&self.too_long)
-            && self.pause < BACKOFF.max
+            && (1..=snapshot.state.len()).contains(&self.failed_state_bytes)
+            && self.backoff < BACKOFF.max
         {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
@@ -318,7 +319,7 @@ impl Snapshots {
     }
 
     /// Compacts the log with a snapshot of this node, unless a later one was received meanwhile.
-    pub(super) fn keep_own(
+    pub(super) fn compact_with(
         &mut self,
         cx: &mut Context,
         snapshot: Snapshot,
@@ -361,17 +362,17 @@ impl Snapshots {
         let Some(SnapshotTask::Saving(snapshot)) = self.task.as_ref().filter(|_| self.is_store_full) else {
             return Err(Halt::SnapshotFailed { reason });
         };
-        self.too_long = snapshot.state.len();
+        self.failed_state_bytes = snapshot.state.len();
         self.postpone_snapshot(cx);
         cx.event(Event::SnapshotPostponed { reason });
         Ok(())
     }
 
     fn postpone_snapshot(&mut self, cx: &Context) {
-        self.pause = BACKOFF.after(self.pause);
+        self.backoff = BACKOFF.after(self.backoff);
         self.task = None;
         self.is_wanted = true;
-        self.waits_until = Some(cx.now + self.pause);
+        self.retry_at = Some(cx.now + self.backoff);
     }
 
     /// Saves a received snapshot. There is no state if its checksum was wrong.
@@ -389,7 +390,7 @@ impl Snapshots {
     }
 
     /// Notes that the snapshot of a leader has replaced the state.
-    pub(super) fn note_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
+    pub(super) fn on_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
         self.task = Some(SnapshotTask::Recording);
         cx.stats.snapshots_installed += 1;
         self.refused = None;
@@ -400,25 +401,25 @@ impl Snapshots {
 impl Part for Snapshots {
     /// Returns the time at which a snapshot that has failed is tried again.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.waits_until.filter(|_| self.task.is_none())
+        self.retry_at.filter(|_| self.task.is_none())
     }
 
     /// Ends the pause. The node considers a snapshot after each timeout, because that needs the state machine.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        self.waits_until.take_if(|until| *until <= cx.now && self.task.is_none());
+        self.retry_at.take_if(|until| *until <= cx.now && self.task.is_none());
     }
 
     /// Notes that the log has room again. Only a snapshot shows whether the state has, too.
-    fn handle_room(&mut self, cx: &mut Context) {
-        self.too_long = 0;
+    fn handle_space_freed(&mut self, cx: &mut Context) {
+        self.failed_state_bytes = 0;
         self.ration = None;
-        self.note_smaller(cx.now);
+        self.retry_soon_if_full(cx.now);
         self.is_store_full &= cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
     }
 }
 
 fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
-    cx.jobs.note_latest();
+    cx.jobs.promote_next_checksum();
     if let Some(earlier) = cx.snapshot.replace(snapshot) {
         cx.discard(earlier.state.len(), earlier);
     }
@@ -440,14 +441,14 @@ fn entries_to_retain(
 ) -> u64 {
     let end = snapshot.at.index;
     let limits = cx.config.limits;
-    let usual = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
+    let configured = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
     let lacking: Vec<u64> =
         needed.values().map(|next| end.next().value().saturating_sub(next.value())).collect();
     let length = to_u64(snapshot.state.len());
-    let most = lacking.iter().copied().max().unwrap_or_default();
-    let fitting = raft.entries_fitting(end, most, limits.retained_bytes.max(length));
+    let lacking_max = lacking.iter().copied().max().unwrap_or_default();
+    let fitting = raft.entries_fitting(end, lacking_max, limits.retained_bytes.max(length));
     // A part of what a follower lacks would not help it.
-    lacking.into_iter().filter(|count| *count <= fitting).fold(usual, u64::max)
+    lacking.into_iter().filter(|count| *count <= fitting).fold(configured, u64::max)
 }
 
 #[cfg(test)]

@@ -51,8 +51,8 @@ use crate::node::protocol::message::{PeerMessage, StateMessage};
 /// Interval between rounds of maintenance.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Size of a piece, in chunks of a snapshot, and its maximum in bytes.
-const PARTS_PER_PIECE: u64 = 4;
-const PIECE_BYTES_MAX: u64 = 2 * 1024 * 1024;
+const PARTS_PER_CHUNK: u64 = 4;
+const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const TRIES_MAX: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
@@ -66,7 +66,7 @@ const STALLED_FACTOR: u32 = 4;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct StateTransfer {
     /// Time of the next round, unless one is running.
-    maintains_at: Instant,
+    next_round_at: Instant,
     /// Whether a round is running, and if so, whether it checks the present snapshot.
     running: Option<bool>,
     /// Index of the durable snapshot.
@@ -75,7 +75,7 @@ pub(in crate::node) struct StateTransfer {
     head: LogIndex,
     transfer: Option<Transfer>,
     /// Number of the last request.
-    number: u64,
+    request_number: u64,
     /// Nodes for which a job is reading a piece, with the numbers of their requests.
     serving: SortedMap<NodeId, u64>,
     /// Number of the last request of each node that has got a piece.
@@ -90,9 +90,9 @@ struct Transfer {
     #[serde(serialize_with = "write_request")]
     request: Bytes,
     /// The answer to it, until a job stores it.
-    piece: Option<StateChunk>,
+    chunk: Option<StateChunk>,
     /// Time at which the request is sent, unless it is answered. Then the time at which it was first sent.
-    sends_at: Option<Instant>,
+    next_send_at: Option<Instant>,
     sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     tries: u32,
@@ -120,7 +120,7 @@ impl StateTransfer {
     }
 
     /// Notes that the latest snapshot is durable.
-    pub(in crate::node) fn note_checkpoint(&mut self, cx: &Context) {
+    pub(in crate::node) fn record_checkpoint(&mut self, cx: &Context) {
         self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |latest| latest.at.index);
         if cx.lacks_state {
             self.maintain_soon(cx);
@@ -129,11 +129,11 @@ impl StateTransfer {
 
     /// Begins a round as soon as possible.
     pub(in crate::node) fn maintain_soon(&mut self, cx: &Context) {
-        self.maintains_at = cx.now;
+        self.next_round_at = cx.now;
     }
 
     fn next_round(&self, cx: &Context) -> Option<Instant> {
-        let due = if cx.database.needs_round() { cx.now } else { self.maintains_at };
+        let due = if cx.database.needs_round() { cx.now } else { self.next_round_at };
         (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(due)
     }
 
@@ -142,8 +142,8 @@ impl StateTransfer {
         // Until the snapshot is durable, a restart would need the state of the one before.
         let checks = cx.lacks_state && self.checkpoint >= cx.applied;
         self.running = Some(checks);
-        self.maintains_at = cx.now + INTERVAL;
-        let piece = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.piece.take());
+        self.next_round_at = cx.now + INTERVAL;
+        let chunk = self.transfer.as_mut().filter(|_| checks).and_then(|transfer| transfer.chunk.take());
         cx.database.begin_round();
         Maintenance {
             now: cx.now,
@@ -151,7 +151,7 @@ impl StateTransfer {
             checkpoint: self.checkpoint,
             has_written: cx.gate.is_open(),
             checks: checks.then(|| cx.last_index()),
-            piece: piece.map(|StateChunk(source, bytes)| (source, bytes)),
+            piece: chunk.map(|StateChunk(source, bytes)| (source, bytes)),
         }
     }
 
@@ -168,9 +168,9 @@ impl StateTransfer {
             cx.lacks_state = false;
             if let Some(Transfer { source, bytes, .. }) = self.transfer.take() {
                 // The source releases its view when it sees this request.
-                self.number += 1;
+                self.request_number += 1;
                 if let Some(source) = source {
-                    send(cx, source, StateMessage::Request(self.number, request.clone()));
+                    send(cx, source, StateMessage::Request(self.request_number, request.clone()));
                 }
                 cx.event(Event::StateFetched { bytes });
             }
@@ -184,8 +184,8 @@ impl StateTransfer {
                 gap,
                 source: report.source,
                 request: Bytes::new(),
-                piece: None,
-                sends_at: None,
+                chunk: None,
+                next_send_at: None,
                 sent_at: cx.now,
                 tries: 0,
                 bytes,
@@ -195,15 +195,15 @@ impl StateTransfer {
         let has_changed = transfer.request != *request;
         transfer.request = request.clone();
         if resources.has_more {
-            self.maintains_at = cx.now;
+            self.next_round_at = cx.now;
         }
-        if let Some((_, pause)) = report.stored {
+        if let Some((_, delay)) = report.stored {
             transfer.tries = 0;
-            transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
-        } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
+            transfer.next_send_at = Some(cx.now.max(transfer.sent_at + delay));
+        } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // The source does not read a request whose number it has served.
-            self.number += u64::from(has_changed && transfer.tries > 0);
-            transfer.sends_at =
+            self.request_number += u64::from(has_changed && transfer.tries > 0);
+            transfer.next_send_at =
                 Some(cx.now + cx.config.timing.heartbeat_interval * transfer.tries.min(TRIES_MAX));
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
             if transfer.tries >= TRIES_AT_LEADER
@@ -219,46 +219,46 @@ impl StateTransfer {
 
     /// Sends the request of the transfer, if that is due.
     fn send_request(&mut self, cx: &mut Context) {
-        let is_due = |transfer: &&mut Transfer| transfer.sends_at.is_some_and(|at| at <= cx.now);
+        let is_due = |transfer: &&mut Transfer| transfer.next_send_at.is_some_and(|at| at <= cx.now);
         let Some(transfer) = self.transfer.as_mut().filter(is_due) else { return };
         let leader = cx.leader().filter(|leader| *leader != cx.config.id);
         if transfer.source.is_none() || (transfer.tries >= TRIES_MAX && leader.is_some()) {
             transfer.source = leader;
         }
         let Some(source) = transfer.source else {
-            transfer.sends_at = Some(cx.now + cx.config.timing.heartbeat_interval);
+            transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval);
             return;
         };
         if transfer.tries == 0 {
-            self.number += 1;
+            self.request_number += 1;
             transfer.sent_at = cx.now;
         }
         let backoff = Backoff::new(cx.election_timeout(), cx.election_timeout() * TIMEOUT_FACTOR_MAX);
-        transfer.sends_at = Some(cx.now + backoff.after_retries(transfer.tries));
+        transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.tries));
         transfer.tries = transfer.tries.saturating_add(1);
-        send(cx, source, StateMessage::Request(self.number, transfer.request.clone()));
+        send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
         if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {
             send(cx, leader, StateMessage::WantsSnapshot(self.head));
         }
     }
 
     /// Passes the answer to the last request to the next round.
-    pub(in crate::node) fn handle_piece(&mut self, cx: &Context, from: NodeId, number: u64, piece: Bytes) {
+    pub(in crate::node) fn handle_chunk(&mut self, cx: &Context, from: NodeId, number: u64, chunk: Bytes) {
         let is_awaited = |transfer: &&mut Transfer| {
             transfer.source == Some(from)
-                && number == self.number
-                && transfer.sends_at.is_some()
+                && number == self.request_number
+                && transfer.next_send_at.is_some()
                 && transfer.tries > 0
         };
         let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
-        if piece.is_empty() {
-            self.number += 1;
-            transfer.sends_at = Some(cx.now);
+        if chunk.is_empty() {
+            self.request_number += 1;
+            transfer.next_send_at = Some(cx.now);
             return;
         }
-        transfer.piece = Some(StateChunk(from, piece));
-        transfer.sends_at = None;
-        self.maintains_at = cx.now;
+        transfer.chunk = Some(StateChunk(from, chunk));
+        transfer.next_send_at = None;
+        self.next_round_at = cx.now;
     }
 
     /// Begins the job that reads a piece for a member, unless one is running.
@@ -273,19 +273,19 @@ impl StateTransfer {
         if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
             return;
         }
-        cx.note_fetch(from);
+        cx.record_fetch(from);
         if self.served.get(&from) == Some(&number) {
-            return send(cx, from, StateMessage::Piece(number, Bytes::new()));
+            return send(cx, from, StateMessage::Chunk(number, Bytes::new()));
         }
         self.serving.insert(from, number);
-        let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
+        let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_CHUNK).min(CHUNK_BYTES_MAX);
         let copy_id = cx.seed.stream("state copy", cx.now.as_nanos()).draw();
         let service = Service { to: from, bytes: to_usize(bytes).max(1), is_latest: is_latest(cx), copy_id };
-        run(cx, JobResult::PieceRead { to: from, piece: Bytes::new() }, move |database| {
+        run(cx, JobResult::ChunkRead { to: from, chunk: Bytes::new() }, move |database| {
             let served = database.serve(service, &request);
             database.check_failure()?;
             Ok(match served {
-                Ok(piece) => JobResult::PieceRead { to: from, piece },
+                Ok(chunk) => JobResult::ChunkRead { to: from, chunk },
                 Err(error) => JobResult::DatabaseUnreadable {
                     reader: DatabaseReader::Transfer(from),
                     reason: error.message,
@@ -306,11 +306,11 @@ impl StateTransfer {
     }
 
     /// Sends the piece that a job has read.
-    pub(in crate::node) fn handle_served(&mut self, cx: &mut Context, to: NodeId, piece: Bytes) {
-        if let Some(number) = self.serving.remove(&to).filter(|_| !piece.is_empty()) {
-            cx.state_bytes_sent += to_u64(piece.len());
+    pub(in crate::node) fn handle_chunk_read(&mut self, cx: &mut Context, to: NodeId, chunk: Bytes) {
+        if let Some(number) = self.serving.remove(&to).filter(|_| !chunk.is_empty()) {
+            cx.state_bytes_sent += to_u64(chunk.len());
             self.served.insert(to, number);
-            send(cx, to, StateMessage::Piece(number, piece));
+            send(cx, to, StateMessage::Chunk(number, chunk));
         }
     }
 }
@@ -319,8 +319,9 @@ impl StateTransfer {
 fn other_source(cx: &Context) -> Option<NodeId> {
     let mut others = &cx.links.reached() & cx.membership()?.voters();
     others.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
-    let place = cx.seed.stream("state source", cx.now.as_nanos()).draw().checked_rem(to_u64(others.len()))?;
-    others.into_iter().nth(to_usize(place))
+    let position =
+        cx.seed.stream("state source", cx.now.as_nanos()).draw().checked_rem(to_u64(others.len()))?;
+    others.into_iter().nth(to_usize(position))
 }
 
 /// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
@@ -331,7 +332,7 @@ fn is_latest(cx: &Context) -> bool {
 
 /// Returns whether this node has led for several election timeouts without committing an entry of its term.
 fn is_stalled(cx: &Context) -> bool {
-    let (Some(raft), Some((since, _))) = (&cx.raft, cx.leads_since) else { return false };
+    let (Some(raft), Some((since, _))) = (&cx.raft, cx.leadership_start) else { return false };
     !raft.has_committed_in_its_term() && cx.now >= since + cx.election_timeout() * STALLED_FACTOR
 }
 
@@ -354,7 +355,7 @@ impl Part for StateTransfer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         self.next_round(cx)
             .into_iter()
-            .chain(self.transfer.as_ref().and_then(|transfer| transfer.sends_at))
+            .chain(self.transfer.as_ref().and_then(|transfer| transfer.next_send_at))
             .min()
     }
 
@@ -418,7 +419,7 @@ mod tests {
             let mut cx = leader().core.cx;
             let mut transfer = StateTransfer::default();
             transfer.handle_request(&mut cx, from, 1, Bytes::new());
-            transfer.handle_served(&mut cx, from, "piece".into());
+            transfer.handle_chunk_read(&mut cx, from, "piece".into());
             assert_eq!(cx.state_bytes_sent, sent);
         }
     }
@@ -427,7 +428,7 @@ mod tests {
     fn node_with_a_link_to_itself_is_not_its_own_source() {
         let mut cx = start(formed(), Instant::ORIGIN).core.cx;
         for (node, source) in [(id(1), None), (id(2), Some(id(2)))] {
-            assert!(cx.links.note(&"node2:9093".parse().unwrap(), LinkState::Up { node }));
+            assert!(cx.links.set_state(&"node2:9093".parse().unwrap(), LinkState::Up { node }));
             assert_eq!(other_source(&cx), source);
         }
     }

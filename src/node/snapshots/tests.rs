@@ -179,8 +179,8 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
     assert!(node.core.state.snapshots.deadline(&node.core.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
-    node.core.state.snapshots.waits_until = None;
-    node.core.state.snapshots.too_long = 0;
+    node.core.state.snapshots.retry_at = None;
+    node.core.state.snapshots.failed_state_bytes = 0;
     node.core_mut().consider_snapshot();
     settle(&mut node);
     assert_matches!(execute(&mut node, put), Some(Reply::Done { .. }), "there was room for a snapshot");
@@ -193,9 +193,13 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
 fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
     let mut node = leader();
     let snapshot = formed().snapshot.unwrap();
-    let too_long = snapshot.state.len();
-    let mut snapshots =
-        Snapshots { is_store_full: true, too_long, pause: BACKOFF.max / 2, ..Snapshots::default() };
+    let failed_state_bytes = snapshot.state.len();
+    let mut snapshots = Snapshots {
+        is_store_full: true,
+        failed_state_bytes,
+        backoff: BACKOFF.max / 2,
+        ..Snapshots::default()
+    };
     for saving in [None, Some(&snapshot)] {
         snapshots.save_own(&mut node.core.cx, snapshot.clone());
         assert_eq!(snapshots.saving(), saving);
@@ -207,7 +211,7 @@ fn older_snapshot_does_not_replace_the_latest_one() {
     let mut node = leader_with_learner();
     write(&mut node);
     let latest = node.core.cx.snapshot.clone();
-    node.core.state.snapshots.keep_own(&mut node.core.cx, formed().snapshot.unwrap(), &SortedMap::new());
+    node.core.state.snapshots.compact_with(&mut node.core.cx, formed().snapshot.unwrap(), &SortedMap::new());
     assert_eq!(node.core.cx.snapshot, latest);
     assert_eq!(node.poll(), None);
 }

@@ -38,9 +38,9 @@ use crate::node::{SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 
 /// Maximum number of parts in flight to one follower.
-const PARTS_UNDER_WAY: u64 = 32;
+const PARTS_IN_FLIGHT_MAX: u64 = 32;
 /// Factor of the longest election timeout after which a silent follower gets a probe.
-const PATIENCE_FACTOR: u32 = 2;
+const PROBE_TIMEOUT_FACTOR: u32 = 2;
 /// Maximum number of probes without progress, after which the transfer is given up.
 const RETRIES_MAX: u32 = 5;
 
@@ -56,12 +56,12 @@ struct Outgoing {
     sent: u64,
     window: Window,
     /// Time of the next probe.
-    again_at: Instant,
+    timeout_at: Instant,
     retries: u32,
     /// Whether a probe travels behind all parts that are not acknowledged.
     is_probing: bool,
     /// Time at which a follower that was unreachable is asked what it has.
-    asks_at: Option<Instant>,
+    reconnect_probe_at: Option<Instant>,
 }
 
 impl Outgoing {
@@ -69,7 +69,7 @@ impl Outgoing {
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
         let [limit, piece] = [self.window.limit(), self.window.piece()].map(to_u64);
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
-        let window = self.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
+        let window = self.acknowledged + limit.min(PARTS_IN_FLIGHT_MAX * part_bytes);
         while self.sent < self.meta.length.min(window) {
             let offset = self.sent;
             let end = self.meta.length.min(offset + part_bytes);
@@ -132,12 +132,12 @@ impl Incoming {
             return;
         }
         self.early.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
-        while let Some((offset, piece)) = self.early.pop_first_if(|offset, _| *offset <= self.state.length) {
+        while let Some((offset, chunk)) = self.early.pop_first_if(|offset, _| *offset <= self.state.length) {
             if offset == self.state.length {
-                self.state.push(piece);
+                self.state.push(chunk);
             }
         }
-        if u64::try_from(self.early.len()).is_ok_and(|early| early >= PARTS_UNDER_WAY) {
+        if u64::try_from(self.early.len()).is_ok_and(|early| early >= PARTS_IN_FLIGHT_MAX) {
             self.early.pop_last();
         }
     }
@@ -178,13 +178,13 @@ impl Transfers {
     /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns false if a later one is needed, because `to`
     /// is not in it.
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
-        let is_in_it = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
-        if is_in_it {
+        let is_member = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
+        if is_member {
             self.transfer(cx, to);
         } else {
             cx.handle_raft(raft::Input::SnapshotSent { to, arrived: false });
         }
-        is_in_it
+        is_member
     }
 
     /// Begins to send the first snapshot to a joining node. Returns false if a later one is needed.
@@ -204,16 +204,16 @@ impl Transfers {
     }
 
     fn transfer(&mut self, cx: &mut Context, to: NodeId) {
-        let (Some(snapshot), Some(standing)) = (&cx.snapshot, cx.standing()) else { return };
+        let (Some(snapshot), Some(soft_state)) = (&cx.snapshot, cx.soft_state()) else { return };
         let meta = SnapshotMeta {
-            term: standing.term,
+            term: soft_state.term,
             at: snapshot.at,
             membership: snapshot.membership.clone(),
             length: to_u64(snapshot.state.len()),
             checksum: cx.jobs.checksum(&snapshot.state),
         };
         let state = snapshot.state.clone();
-        let again_at = cx.now + transfer_patience(cx);
+        let timeout_at = cx.now + probe_timeout(cx);
         let window = Window::default();
         let is_probing = false;
         let mut outgoing = Outgoing {
@@ -222,10 +222,10 @@ impl Transfers {
             acknowledged: 0,
             sent: 0,
             window,
-            again_at,
+            timeout_at,
             retries: 0,
             is_probing,
-            asks_at: None,
+            reconnect_probe_at: None,
         };
         outgoing.send_parts(cx, to);
         if let Some(earlier) = self.outgoing.insert(to, outgoing) {
@@ -244,15 +244,15 @@ impl Transfers {
     ) {
         match message {
             SnapshotMessage::Part { parcel: meta, offset, bytes } => {
-                self.part_arrives(cx, join, snapshots, from, Chunk { meta, offset, bytes })
+                self.handle_part(cx, join, snapshots, from, Chunk { meta, offset, bytes })
             }
             SnapshotMessage::Received { term, at, until, is_done } => {
-                self.part_acknowledged(cx, from, term, at, until, is_done);
+                self.handle_acknowledgement(cx, from, term, at, until, is_done);
             }
         }
     }
 
-    fn part_acknowledged(
+    fn handle_acknowledgement(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -261,7 +261,7 @@ impl Transfers {
         until: u64,
         is_done: bool,
     ) {
-        let again_at = cx.now + transfer_patience(cx);
+        let timeout_at = cx.now + probe_timeout(cx);
         let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
         if (outgoing.meta.term, outgoing.meta.at) != (term, at) || until > outgoing.meta.length {
             return;
@@ -286,7 +286,7 @@ impl Transfers {
             );
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
-            outgoing.again_at = again_at;
+            outgoing.timeout_at = timeout_at;
             outgoing.retries = 0;
         }
         outgoing.send_parts(cx, from);
@@ -304,7 +304,7 @@ impl Transfers {
         }
     }
 
-    fn part_arrives(
+    fn handle_part(
         &mut self,
         cx: &mut Context,
         join: &JoinState,
@@ -338,8 +338,8 @@ impl Transfers {
         if snapshots.task.as_ref().is_some_and(is_saved) {
             return acknowledge(cx, from, &meta, meta.length, false);
         }
-        let same = |incoming: &mut Incoming| incoming.meta.is_same_state(&meta);
-        let mut incoming = self.incoming.take_if(same).unwrap_or_else(|| Incoming {
+        let is_same_state = |incoming: &mut Incoming| incoming.meta.is_same_state(&meta);
+        let mut incoming = self.incoming.take_if(is_same_state).unwrap_or_else(|| Incoming {
             from,
             meta: meta.clone(),
             state: Received::default(),
@@ -350,9 +350,9 @@ impl Transfers {
         incoming.from = from;
         incoming.meta.term = meta.term;
         incoming.add(offset, &bytes);
-        let have = incoming.state.length;
+        let received_bytes = incoming.state.length;
         self.incoming = Some(incoming);
-        acknowledge(cx, from, &meta, have, false);
+        acknowledge(cx, from, &meta, received_bytes, false);
     }
 
     pub(in crate::node) fn bytes_received(&self) -> u64 {
@@ -370,7 +370,7 @@ impl Transfers {
         let Incoming { from, meta, state, .. } = self.incoming.as_ref()?;
         if state.length < meta.length {
             let is_passed = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
-            if is_passed && !cx.skips_to(meta.at.index) {
+            if is_passed && !cx.needs_snapshot_at(meta.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -401,31 +401,31 @@ impl Part for Transfers {
     fn deadline(&self, _: &Context) -> Option<Instant> {
         self.outgoing
             .values()
-            .flat_map(|outgoing| outgoing.asks_at.into_iter().chain([outgoing.again_at]))
+            .flat_map(|outgoing| outgoing.reconnect_probe_at.into_iter().chain([outgoing.timeout_at]))
             .min()
     }
 
     /// Sends a probe to each silent follower, or gives its transfer up after too many.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let again_at = cx.now + transfer_patience(cx);
+        let timeout_at = cx.now + probe_timeout(cx);
         for (node, outgoing) in &mut self.outgoing {
-            if outgoing.asks_at.take_if(|at| *at <= now).is_some() {
+            if outgoing.reconnect_probe_at.take_if(|at| *at <= now).is_some() {
                 outgoing.probe(cx, *node);
             }
         }
-        let late: Vec<NodeId> = (self.outgoing.iter())
-            .filter(|(_, outgoing)| outgoing.again_at <= now)
+        let timed_out: Vec<NodeId> = (self.outgoing.iter())
+            .filter(|(_, outgoing)| outgoing.timeout_at <= now)
             .map(|(node, _)| *node)
             .collect();
-        for node in late {
+        for node in timed_out {
             let outgoing = self.outgoing.get_mut(&node).expect("only its own turn ends a transfer");
             if outgoing.retries >= RETRIES_MAX {
                 self.end_transfer(cx, node, false);
                 continue;
             }
             outgoing.retries += 1;
-            outgoing.again_at = again_at;
+            outgoing.timeout_at = timeout_at;
             outgoing.probe(cx, node);
         }
     }
@@ -448,13 +448,13 @@ impl Part for Transfers {
     /// Asks a follower what it has, as soon as it would know its leader again after a restart.
     fn handle_unreachable(&mut self, cx: &mut Context, to: NodeId) {
         if let Some(outgoing) = self.outgoing.get_mut(&to) {
-            outgoing.asks_at = Some(cx.now + cx.config.timing.heartbeat_interval * 2);
+            outgoing.reconnect_probe_at = Some(cx.now + cx.config.timing.heartbeat_interval * 2);
         }
     }
 }
 
-fn transfer_patience(cx: &Context) -> Duration {
-    cx.election_timeout() * PATIENCE_FACTOR
+fn probe_timeout(cx: &Context) -> Duration {
+    cx.election_timeout() * PROBE_TIMEOUT_FACTOR
 }
 
 fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
@@ -464,7 +464,7 @@ fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
 }
 
 /// Returns the index and the length of the snapshot in a message, if this node needs it but it is above the limit.
-pub(in crate::node) fn excessive_length(
+pub(in crate::node) fn oversized_snapshot(
     cx: &Context,
     join: &JoinState,
     snapshots: &Snapshots,
@@ -488,19 +488,19 @@ fn admit_snapshot(
     let SnapshotMeta { term, at, membership, .. } = meta;
     if let Some(raft) = &cx.raft {
         return match raft.admit_snapshot(from, *term, *at, membership) {
-            Err(Refusal::SnapshotBehind) if cx.skips_to(at.index) => Ok(()),
+            Err(Refusal::SnapshotBehind) if cx.needs_snapshot_at(at.index) => Ok(()),
             admitted => admitted,
         };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
-    if !is_joining || !join.is_host(from, at.index) || snapshots.first.is_some() {
+    if !is_joining || !join.is_snapshot_source(from, at.index) || snapshots.first_state.is_some() {
         return Err(Refusal::NotFromLeader);
     }
     raft::admit_first_snapshot(cx.config.id, *term, *at, membership)
 }
 
 /// Reports to the leader that its snapshot is restored or not needed.
-pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
+pub(in crate::node) fn send_transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
     let until = to_u64(snapshot.state.len());
     let at = snapshot.at;
     cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));

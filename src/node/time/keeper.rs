@@ -30,46 +30,46 @@ use crate::raft::{Content, Persist, Raft, Role, SoftState};
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct TimeKeeper {
     /// Time when this node got the last entry with a time.
-    logged: Instant,
+    last_timestamp_at: Instant,
     /// Time when there last was a leader.
-    led: Instant,
+    leader_seen_at: Instant,
 }
 
 impl TimeKeeper {
     pub(in crate::node) fn start(now: Instant) -> TimeKeeper {
-        TimeKeeper { logged: now, led: now }
+        TimeKeeper { last_timestamp_at: now, leader_seen_at: now }
     }
 
     /// Returns the time since the last entry in which there was a leader.
-    fn passed(&self) -> Duration {
-        self.led.saturating_since(self.logged)
+    fn time_since_timestamp(&self) -> Duration {
+        self.leader_seen_at.saturating_since(self.last_timestamp_at)
     }
 
     /// Returns the current cluster time as far as this node knows it, for queries.
     pub(in crate::node) fn estimate(&self, cx: &Context) -> ClusterTime {
-        if cx.leads_since.is_some() {
+        if cx.leadership_start.is_some() {
             return cx.cluster_time();
         }
         let unapplied =
             cx.raft.as_ref().filter(|_| cx.applied < cx.last_index()).and_then(Raft::last_command);
         let logged = unapplied.and_then(|entry| time_in(&entry)).unwrap_or_default();
-        cx.cluster_time().max(logged).after(self.passed())
+        cx.cluster_time().max(logged).after(self.time_since_timestamp())
     }
 
     /// Notes that entries or a snapshot came into the log.
-    pub(in crate::node) fn note_logged(&mut self, cx: &Context, persist: &Persist) {
+    pub(in crate::node) fn on_persist(&mut self, cx: &Context, persist: &Persist) {
         // A new leader begins its term with an empty entry, which has no time.
         let has_time =
             |content: &Content| matches!(content, Content::Command(command) if !command.is_empty());
         if persist.snapshot.is_some() || persist.entries.iter().rev().any(|entry| has_time(&entry.content)) {
-            self.logged = cx.now;
+            self.last_timestamp_at = cx.now;
         }
     }
 
     /// Notes a message of another node. It may be the leader.
-    pub(in crate::node) fn hear_leader(&mut self, cx: &Context, from: NodeId) {
+    pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
         if cx.leader() == Some(from) {
-            self.led = cx.now;
+            self.leader_seen_at = cx.now;
         }
     }
 }
@@ -82,15 +82,16 @@ impl Part for TimeKeeper {
     fn handle_timeout(&mut self, _: &mut Context) {}
 
     /// Begins or ends this node's leadership.
-    fn handle_standing(&mut self, cx: &mut Context, standing: SoftState) {
-        if cx.leads_since.take().is_some() {
-            self.led = cx.now;
+    fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
+        if cx.leadership_start.take().is_some() {
+            self.leader_seen_at = cx.now;
         }
-        if standing.role == Role::Leader {
+        if soft_state.role == Role::Leader {
             let last = cx.raft.as_ref().and_then(Raft::last_command);
-            let logged = last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.passed()));
+            let logged =
+                last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.time_since_timestamp()));
             let time = cx.cluster_state.time().max(logged.unwrap_or_default());
-            cx.leads_since = Some((cx.now, time));
+            cx.leadership_start = Some((cx.now, time));
         }
     }
 }
@@ -122,11 +123,11 @@ mod tests {
         hear(&mut node, 2, Body::Append { previous: BIRTH, entries: vec![entry], commit: BIRTH.index });
         settle(&mut node);
         for second in 1..=led {
-            node.core_mut().note_time(at(second));
+            node.core_mut().advance_clock(at(second));
             hear(&mut node, 2, Body::Heartbeat { commit: BIRTH.index, context: bytes::Bytes::new() });
             settle(&mut node);
         }
-        node.core_mut().note_time(at(led + silent));
+        node.core_mut().advance_clock(at(led + silent));
         while node.standing().unwrap().role != Role::Candidate {
             node.handle_timeout(node.deadline().unwrap().max(node.core.cx.now));
             settle(&mut node);

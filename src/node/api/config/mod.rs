@@ -77,7 +77,7 @@ impl Config {
     pub fn validate(&self) -> Result<(), StartError> {
         let config = self.clone().checked()?;
         if let Some(gossip) = &config.gossip {
-            gossip.plan(config.id, BootId::default().next(), Vec::new()).validate()?;
+            gossip.swim_config(config.id, BootId::default().next(), Vec::new()).validate()?;
         }
         Ok(())
     }
@@ -284,11 +284,11 @@ impl Limits {
     }
 
     fn within_messages(self) -> Limits {
-        let most = to_u64(MESSAGE_BYTES_MAX);
+        let message_bytes_max = to_u64(MESSAGE_BYTES_MAX);
         Limits {
             command_bytes_max: self.command_bytes_max.min(MESSAGE_BYTES_MAX),
             entries_bytes_max: self.entries_bytes_max.min(MESSAGE_BYTES_MAX),
-            snapshot_part_bytes: self.snapshot_part_bytes.min(most),
+            snapshot_part_bytes: self.snapshot_part_bytes.min(message_bytes_max),
             ..self
         }
     }

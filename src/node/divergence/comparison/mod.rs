@@ -75,7 +75,7 @@ pub(in crate::node) struct Comparison {
     /// Number of marks since then.
     skipped: usize,
     /// Time at which this leader appends the next mark.
-    marks_at: Option<Instant>,
+    next_mark_at: Option<Instant>,
     /// First difference that this node has found.
     pub(in crate::node) difference: Option<Difference>,
 }
@@ -91,7 +91,7 @@ pub(super) struct FirstAnswers {
 
 impl Comparison {
     /// Adds the answer to the command at `index`.
-    pub(in crate::node) fn add(&mut self, index: LogIndex, answer: &[u8]) {
+    pub(in crate::node) fn add_answer(&mut self, index: LogIndex, answer: &[u8]) {
         self.is_due = true;
         if let Some(hash) = &mut self.answers {
             *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
@@ -107,20 +107,20 @@ impl Comparison {
     }
 
     /// Plans the next comparison after a command, as the leader. A new leader does not know if the last one has made it.
-    pub(in crate::node) fn plan(&mut self, cx: &Context) {
-        if self.marks_at.is_none()
+    pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
+        if self.next_mark_at.is_none()
             && self.is_due
             && cx.leads()
             && cx.metadata().feature_level() >= DIVERGENCE_CHECKS
         {
-            self.marks_at = Some(cx.now + INTERVAL);
+            self.next_mark_at = Some(cx.now + INTERVAL);
         }
     }
 
     /// Notes that a timer may have changed the state.
-    pub(in crate::node) fn note_timer(&mut self, cx: &Context) {
+    pub(in crate::node) fn on_timer_applied(&mut self, cx: &Context) {
         self.is_due = true;
-        self.plan(cx);
+        self.schedule_mark(cx);
     }
 
     /// Returns the conditions under which the state is encoded at the next mark.
@@ -137,7 +137,7 @@ impl Comparison {
     }
 
     /// Notes the length of the state at a mark, if it was encoded there.
-    pub(in crate::node) fn note_length(&mut self, mark: LogIndex, length: Option<usize>) {
+    pub(in crate::node) fn record_length(&mut self, mark: LogIndex, length: Option<usize>) {
         self.skipped += 1;
         if let Some(length) = length {
             self.measured = (mark, length);
@@ -146,23 +146,23 @@ impl Comparison {
     }
 
     /// Decides whether the state may be small. The state machine says so, or does not know.
-    fn may_encode(&self, cx: &Context, is_said_small: bool) -> bool {
+    fn may_encode(&self, cx: &Context, is_reported_small: bool) -> bool {
         let (measured_at, measured) = self.measured;
         let length =
-            match (is_said_small, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
+            match (is_reported_small, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
                 (true, Some(_)) => return true,
                 (false, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
                 (_, None) => measured,
             };
-        let most = state_bytes_max();
+        let bytes_max = state_bytes_max();
         length
-            <= (most / MARKS_PER_STATE)
+            <= (bytes_max / MARKS_PER_STATE)
                 .saturating_mul(self.skipped + 1)
-                .clamp(most, most * MEASURED_STATES_MAX)
+                .clamp(bytes_max, bytes_max * MEASURED_STATES_MAX)
     }
 
     /// Notes the hashes at a mark. The leader puts its own into the log.
-    pub(in crate::node) fn note_hashes(
+    pub(in crate::node) fn record_hashes(
         &mut self,
         cx: &mut Context,
         binary_versions: &BinaryVersions,
@@ -243,11 +243,11 @@ pub(in crate::node) fn publish(
 
 impl Part for Comparison {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.marks_at
+        self.next_mark_at
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.marks_at.take_if(|due| *due <= cx.now).is_none() {
+        if self.next_mark_at.take_if(|due| *due <= cx.now).is_none() {
             return;
         }
         let control = ControlEntry::Mark {
@@ -257,9 +257,9 @@ impl Part for Comparison {
     }
 
     /// Continues the comparisons of a former leader, or leaves them to the next one.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        self.marks_at = None;
-        self.plan(cx);
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
+        self.next_mark_at = None;
+        self.schedule_mark(cx);
     }
 
     /// Notes that a snapshot has replaced commands, whose answers this node does not know.

@@ -29,7 +29,7 @@ use crate::raft::Membership;
 /// Number of marks that are kept, besides the last audit.
 const MARKS_MAX: usize = 8;
 /// Time for which a node in service waits for witnesses before it counts as suspect.
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The recent hashes of the members, and what follows from them for this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -43,7 +43,7 @@ pub(in crate::node) struct Verdict {
     is_outvoted: bool,
     /// The members that were outvoted according to their last poll or reply.
     outvoted_peers: BTreeSet<NodeId>,
-    polls_at: Option<Instant>,
+    next_poll_at: Option<Instant>,
 }
 
 /// The hashes at one mark or audit.
@@ -105,7 +105,7 @@ impl Verdict {
     }
 
     /// Notes hashes from the log. They may be those of an earlier process, so they replace no others.
-    pub(in crate::node) fn note_claim(
+    pub(in crate::node) fn record_claim(
         &mut self,
         cx: &Context,
         leader: NodeId,
@@ -122,7 +122,13 @@ impl Verdict {
     }
 
     /// Notes the hashes of a member, which may be this node.
-    pub(in crate::node) fn note_hashes(&mut self, cx: &Context, node: NodeId, at: LogIndex, hashes: Hashes) {
+    pub(in crate::node) fn record_hashes(
+        &mut self,
+        cx: &Context,
+        node: NodeId,
+        at: LogIndex,
+        hashes: Hashes,
+    ) {
         if let Some(round) = self.rounds.get_mut(&at)
             && round.hashes.insert(node, hashes) != Some(hashes)
         {
@@ -132,7 +138,7 @@ impl Verdict {
 
     pub(in crate::node) fn handle_poll(&mut self, cx: &mut Context, from: NodeId, poll: HashPoll) {
         for (at, hashes) in poll.hashes.into_iter().take(MARKS_MAX + 1) {
-            self.note_hashes(cx, from, at, hashes);
+            self.record_hashes(cx, from, at, hashes);
         }
         if poll.is_outvoted {
             self.outvoted_peers.insert(from);
@@ -150,7 +156,7 @@ impl Verdict {
             return;
         }
         if round.is_disputed(cx) {
-            self.polls_at.get_or_insert(cx.now);
+            self.next_poll_at.get_or_insert(cx.now);
         }
         let (Some(members), Some(own)) = (cx.membership(), round.hashes.get(&cx.config.id)) else { return };
         // Equal answers do not show that an earlier difference has left the state.
@@ -210,12 +216,12 @@ impl Round {
     fn is_disputed(&self, cx: &Context) -> bool {
         let Some(own) = self.hashes.get(&cx.config.id) else { return false };
         let is_member = |node: &NodeId| cx.is_member(*node);
-        self.standing_claim(cx).is_some()
+        self.unsupported_claim(cx).is_some()
             || self.nodes(|other| self.agree(own, other) == Some(false)).iter().any(is_member)
     }
 
     /// Returns the leader's hashes if they contradict this node, but none of the other voters.
-    fn standing_claim(&self, cx: &Context) -> Option<Claim> {
+    fn unsupported_claim(&self, cx: &Context) -> Option<Claim> {
         let claim = self.claim?;
         let members = cx.membership()?;
         let mut opponents = self.nodes(|other| self.agree(&claim.hashes, other) == Some(false));
@@ -226,26 +232,26 @@ impl Round {
     }
 
     fn is_suspect(&self, cx: &Context) -> bool {
-        let Some(claim) = self.standing_claim(cx) else { return false };
+        let Some(claim) = self.unsupported_claim(cx) else { return false };
         // A voter that is down might side with this node, and stops a rollout by itself.
         let lacks_witness =
             cx.membership().into_iter().flat_map(Membership::voters).any(|node| cx.links.has_lost(*node));
-        !claim.was_in_service || (claim.applied_at + GRACE <= cx.now && !lacks_witness)
+        !claim.was_in_service || (claim.applied_at + GRACE_PERIOD <= cx.now && !lacks_witness)
     }
 }
 
 impl Part for Verdict {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.polls_at
+        self.next_poll_at
     }
 
     /// Polls for as long as the dispute lasts, because a member may be behind, or be restarted with another binary.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.polls_at.take_if(|due| *due <= cx.now).is_none() {
+        if self.next_poll_at.take_if(|due| *due <= cx.now).is_none() {
             return;
         }
         if self.is_outvoted || self.rounds.range(self.decided_at..).any(|(_, round)| round.is_disputed(cx)) {
-            self.polls_at = Some(cx.now + cx.election_timeout());
+            self.next_poll_at = Some(cx.now + cx.election_timeout());
             let members: Vec<NodeId> = cx.membership().into_iter().flat_map(Membership::members).collect();
             for node in members {
                 self.send(cx, node, false);

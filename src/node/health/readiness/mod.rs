@@ -64,20 +64,20 @@ const STALL_INTERVALS: u32 = 20;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
-    probes_at: Instant,
+    next_probe_at: Instant,
     /// Commit index of the leader that this node has not applied yet, and the time of its probe.
     target: Option<(LogIndex, Instant)>,
     /// Time of the last probe whose index this node applied in time.
-    caught_up: Option<Instant>,
+    caught_up_at: Option<Instant>,
     /// Time at which the copies are compared next.
-    compares_at: Instant,
+    next_progress_check_at: Instant,
     /// The copies that the node waits for, and the time since which they are unchanged.
-    awaited: Option<(Copies, Instant)>,
+    awaited: Option<(CopyProgress, Instant)>,
 }
 
 /// What changes while copies make progress.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-struct Copies {
+struct CopyProgress {
     copied_bytes: u64,
     /// Number of the replicas that have yet to catch up or to move.
     left: usize,
@@ -90,9 +90,9 @@ pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
 }
 
 /// Answers the probe of another node.
-pub(in crate::node) fn answer_probe(cx: &mut Context, from: NodeId, probe: Probe) {
+pub(in crate::node) fn respond_to_probe(cx: &mut Context, from: NodeId, probe: Probe) {
     let commit = commit_index(cx);
-    cx.send_to(from, PeerMessage::ProbeAnswer { probe, commit });
+    cx.send_to(from, PeerMessage::ProbeResponse { probe, commit });
 }
 
 impl Readiness {
@@ -105,37 +105,37 @@ impl Readiness {
         commit: Option<LogIndex>,
     ) {
         if probe.node == cx.config.id && probe.boot == cx.boot && cx.leader() == Some(from) {
-            let probed = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(micros(cx.now)));
-            self.set_target(cx, commit, probed);
+            let probed_at = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(micros(cx.now)));
+            self.set_target(cx, commit, probed_at);
         }
     }
 
-    fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed: Instant) {
+    fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
         // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
         let is_pending = self.target.is_some_and(|(_, earlier)| cx.now < earlier + lag_max(cx));
         if let Some(index) = index.filter(|_| !is_pending) {
-            self.target = Some((index, probed));
-            self.probes_at = (probed + lag_max(cx)).max(self.probes_at);
-            self.note_applied(cx);
+            self.target = Some((index, probed_at));
+            self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
+            self.on_applied(cx);
         }
     }
 
     /// Completes the probe whose index the node has applied.
-    pub(in crate::node) fn note_applied(&mut self, cx: &Context) {
-        let Some((_, probed)) = self.target.take_if(|(index, _)| *index <= cx.applied) else { return };
-        if cx.now <= probed + lag_max(cx) {
-            self.caught_up = self.caught_up.max(Some(probed));
+    pub(in crate::node) fn on_applied(&mut self, cx: &Context) {
+        let Some((_, probed_at)) = self.target.take_if(|(index, _)| *index <= cx.applied) else { return };
+        if cx.now <= probed_at + lag_max(cx) {
+            self.caught_up_at = self.caught_up_at.max(Some(probed_at));
         }
-        self.probes_at = probed.next_period(interval(cx)).max(cx.now);
+        self.next_probe_at = probed_at.next_period(interval(cx)).max(cx.now);
     }
 
     /// Notes whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
     pub(in crate::node) fn watch_copies(&mut self, cx: &Context, copied_bytes: u64) {
-        if cx.now < self.compares_at {
+        if cx.now < self.next_progress_check_at {
             return;
         }
-        self.compares_at = cx.now + interval(cx);
-        let copies = self.awaited_replicas(cx).map(|left| Copies { copied_bytes, left });
+        self.next_progress_check_at = cx.now + interval(cx);
+        let copies = self.awaited_replicas(cx).map(|left| CopyProgress { copied_bytes, left });
         if copies != self.awaited.map(|(before, _)| before) {
             self.awaited = copies.map(|copies| (copies, cx.now));
         }
@@ -185,15 +185,18 @@ impl Readiness {
         if !membership.contains(own) {
             return Err(NotReady::NoCluster);
         }
-        if cx.listing().votes && !membership.is_voter(own) {
+        if cx.own_member_record().votes && !membership.is_voter(own) {
             return Err(NotReady::AwaitsPromotion);
         }
         if cx.config.partitioning.is_none() {
             return Ok(());
         }
         check_replicas(cx, is_store_full)?;
-        match predecessors().chain(inherited(cx)).find(|former| has_replicas_for(cx, *former, own)) {
-            Some(former) => Err(stuck(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
+        match predecessors()
+            .chain(removed_members_to_replace(cx))
+            .find(|former| has_replicas_for(cx, *former, own))
+        {
+            Some(former) => Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),
         }
     }
@@ -208,12 +211,12 @@ impl Readiness {
     /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
     /// no proof, but may be deposed soon.
     pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
-        let proved = if cx.leads() { cx.now } else { self.caught_up? };
+        let proved = if cx.leads() { cx.now } else { self.caught_up_at? };
         Some(proved + lag_max(cx) * 2).filter(|until| cx.now < *until)
     }
 
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
-        if self.caught_up.is_some_and(|probed| cx.now < probed + interval(cx) * VALID_INTERVALS) {
+        if self.caught_up_at.is_some_and(|probed_at| cx.now < probed_at + interval(cx) * VALID_INTERVALS) {
             return Ok(());
         }
         cx.leader().ok_or(NotReady::NoLeader)?;
@@ -224,13 +227,13 @@ impl Readiness {
 
 impl Part for Readiness {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        cx.leader().map(|_| self.probes_at)
+        cx.leader().map(|_| self.next_probe_at)
     }
 
     /// Sends a probe, and repeats it with each heartbeat interval until it is answered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let Some(leader) = cx.leader().filter(|_| self.probes_at <= cx.now) else { return };
-        self.probes_at = cx.now + cx.config.timing.heartbeat_interval;
+        let Some(leader) = cx.leader().filter(|_| self.next_probe_at <= cx.now) else { return };
+        self.next_probe_at = cx.now + cx.config.timing.heartbeat_interval;
         if leader == cx.config.id {
             self.set_target(cx, commit_index(cx), cx.now);
         } else {
@@ -239,8 +242,8 @@ impl Part for Readiness {
     }
 
     /// Probes a new leader soon. It can answer when it has committed its first entry.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        self.probes_at = cx.now + cx.config.timing.heartbeat_interval;
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
+        self.next_probe_at = cx.now + cx.config.timing.heartbeat_interval;
     }
 }
 
@@ -257,12 +260,12 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
     match metadata.lagging_count(own) {
         // Its partitions have no leader, and may be waiting for this very node.
         0 if is_fenced && metadata.partitions_of(own).next().is_some() => {
-            Err(stuck(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
         count => {
             let count = to_u64(count);
-            Err(stuck(cx, is_store_full).unwrap_or(NotReady::OutOfSync(count)))
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(count)))
         }
     }
 }
@@ -271,12 +274,12 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
 ///
 /// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
 /// replicas are missing, and the others remain available to a load balancer.
-fn inherited(cx: &Context) -> impl Iterator<Item = NodeId> {
+fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
     let own = cx.config.id;
     let nodes = || cx.metadata().nodes();
     let is_newest = |membership: &&Membership| {
-        let mut takers = nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
-        takers.all(|(node, _)| node <= own)
+        let mut eligible = nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
+        eligible.all(|(node, _)| node <= own)
             && cx.metadata().node(own).is_none_or(|record| !record.is_draining)
     };
     let removed = cx.membership().filter(is_newest).map(Membership::removed);
@@ -284,7 +287,7 @@ fn inherited(cx: &Context) -> impl Iterator<Item = NodeId> {
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
-fn stuck(cx: &Context, is_store_full: bool) -> Option<NotReady> {
+fn blocking_reason(cx: &Context, is_store_full: bool) -> Option<NotReady> {
     let record = cx.metadata().node(cx.config.id);
     let is_fenced = record.is_some_and(|record| {
         record.state == NodeState::Fenced

@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use self::enrolling::{has_last_copy, is_enrolling, review_enrollment, silence};
+use self::enrolling::{has_last_copy, is_enrolling, retirement_delay, review_enrollment};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId, Token};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
@@ -49,7 +49,7 @@ use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 
 /// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
 /// longest election timeout.
-const PATIENCE_FACTOR: u32 = 2;
+const ACTIVITY_TIMEOUT_FACTOR: u32 = 2;
 
 /// State that a leader keeps about the members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -57,7 +57,7 @@ pub(in crate::node) struct MemberTracker {
     /// The members and the suspended nodes, in this leadership.
     progress: SortedMap<NodeId, MemberProgress>,
     /// Time of the next review of the learners.
-    reviews_at: Option<Instant>,
+    next_review_at: Option<Instant>,
     /// Request that waits for the end of a leadership transfer, and its deadline.
     hand_over: Option<(RequestId, Instant)>,
 }
@@ -91,11 +91,11 @@ struct CatchUpRound {
 
 impl MemberTracker {
     /// Records that a member has sent a message.
-    pub(in crate::node) fn hear(&mut self, cx: &Context, from: NodeId) {
+    pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
         let Some(MemberProgress { activity: Some(activity), .. }) = self.progress.get_mut(&from) else {
             return;
         };
-        if cx.now.saturating_since(activity.last_message_at) >= patience(cx) {
+        if cx.now.saturating_since(activity.last_message_at) >= activity_timeout(cx) {
             activity.active_since = cx.now;
         }
         activity.last_message_at = cx.now;
@@ -110,22 +110,23 @@ impl MemberTracker {
         Some(cx.now.saturating_since(self.activity(node)?.last_message_at))
     }
 
-    /// Returns the members that have been active throughout the last [`silence`].
+    /// Returns the members that have been active throughout the last [`retirement_delay`].
     fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         let is_steady = |node: &NodeId| {
-            self.activity(*node).is_some_and(|activity| activity.active_since + silence() <= cx.now)
+            self.activity(*node).is_some_and(|activity| activity.active_since + retirement_delay() <= cx.now)
         };
         self.active_members(cx).into_iter().filter(is_steady).collect()
     }
 
     /// Returns the members that were active recently, including this node.
     pub(in crate::node) fn active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
-        let is_active = |node: &NodeId| self.silent_for(cx, *node).is_some_and(|time| time < patience(cx));
+        let is_active =
+            |node: &NodeId| self.silent_for(cx, *node).is_some_and(|time| time < activity_timeout(cx));
         self.progress.keys().copied().filter(is_active).chain([cx.config.id]).collect()
     }
 
     /// Returns the active members that can acknowledge entries.
-    pub(in crate::node) fn working_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+    pub(in crate::node) fn acknowledging_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         self.active_members(cx).into_iter().filter(|node| !cx.is_fetching(*node)).collect()
     }
 
@@ -133,7 +134,7 @@ impl MemberTracker {
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
         let members = cx.membership().filter(|_| cx.leads())?;
         let node = members.members().find(|node| members.is_voter(*node) && cx.is_fetching(*node))?;
-        (!members.is_quorum(&self.working_members(cx))).then_some(Problem::QuorumAwaitsState { node })
+        (!members.is_quorum(&self.acknowledging_members(cx))).then_some(Problem::QuorumAwaitsState { node })
     }
 
     /// Schedules the next review, which is needed only while there are learners.
@@ -144,11 +145,11 @@ impl MemberTracker {
         };
         let interval = cx.config.timing.election_timeout.start;
         let wanted = cx.raft.as_ref().is_some_and(is_needed).then(|| cx.now + interval);
-        self.reviews_at = wanted.map(|at| self.reviews_at.unwrap_or(at));
+        self.next_review_at = wanted.map(|at| self.next_review_at.unwrap_or(at));
     }
 
     /// Notes which learners have completed a round, and whether they were fast enough.
-    fn note_rounds(&mut self, cx: &Context) {
+    fn update_catch_up_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
         let last = raft.indexes().last;
         for Progress { node, matched, .. } in raft.progress() {
@@ -173,17 +174,17 @@ impl MemberTracker {
     fn ready_learners(&self, cx: &Context) -> BTreeSet<NodeId> {
         let is_caught_up =
             |node: &NodeId| self.progress.get(node).is_some_and(|learner| learner.is_caught_up);
-        self.working_members(cx).into_iter().filter(is_caught_up).collect()
+        self.acknowledging_members(cx).into_iter().filter(is_caught_up).collect()
     }
 
     /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
     fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
         let membership = cx.membership()?;
-        let is_free = |node: &NodeId| {
+        let is_promotable = |node: &NodeId| {
             let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
             is_listed_as(cx, *node, votes) && !predecessors.any(|former| membership.is_voter(former))
         };
-        self.ready_learners(cx).into_iter().find(is_free).filter(|_| cx.has_applied_decisions())
+        self.ready_learners(cx).into_iter().find(is_promotable).filter(|_| cx.has_applied_decisions())
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
@@ -224,7 +225,7 @@ impl MemberTracker {
     }
 
     fn have_quorum(&self, cx: &Context, old: &Membership, new: &Membership) -> bool {
-        let active = self.working_members(cx);
+        let active = self.acknowledging_members(cx);
         old.is_quorum(&active) && new.is_quorum(&active)
     }
 
@@ -241,7 +242,7 @@ impl MemberTracker {
         if cx.is_revoked_outsider(node) {
             let why =
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
-            return cx.refuse_request(id, Rejection::Denied(why));
+            return cx.reject_request(id, Rejection::Denied(why));
         }
         if let Some(last) =
             cx.cluster_state.loss().and_then(|loss| loss.last_assigned).filter(|_| cx.may_be_lost(node))
@@ -249,18 +250,18 @@ impl MemberTracker {
             let why = format!(
                 "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last}"
             );
-            return cx.refuse_request(id, Rejection::Denied(why));
+            return cx.reject_request(id, Rejection::Denied(why));
         }
         let change = Change::one(Step::AddLearner(node));
         // The listing of a suspended member may name the disk that it has lost.
-        let listing = match cx.listed(node).filter(|_| !is_suspended(cx, node)) {
+        let listing = match cx.member_record(node).filter(|_| !is_suspended(cx, node)) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
             None => Listing::unclaimed(address, votes),
         };
-        match self.judge(cx, proposals, &change).and_then(|()| decide(cx, node, listing)) {
+        match self.check_change(cx, proposals, &change).and_then(|()| append_decision(cx, node, listing)) {
             Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
-            Err(rejection) => cx.refuse_request(id, rejection),
+            Err(rejection) => cx.reject_request(id, rejection),
         }
     }
 
@@ -274,40 +275,41 @@ impl MemberTracker {
         steps: Vec<Step>,
     ) {
         let leaves = |node| steps == [Step::Remove(node)];
-        let may = match from {
+        let is_authorized = match from {
             Caller::Operator => true,
             Caller::Node(node) => leaves(node),
             Caller::Client => false,
         };
-        let by_hand = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
-        if !may || !steps.iter().all(by_hand) {
-            return cx.refuse_request(id, Rejection::Forbidden);
+        let may_be_requested = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
+        if !is_authorized || !steps.iter().all(may_be_requested) {
+            return cx.reject_request(id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
-        if let Err(rejection) =
-            self.judge(cx, proposals, &change).and_then(|()| decide_votes(cx, change.demoted(), false))
+        if let Err(rejection) = self
+            .check_change(cx, proposals, &change)
+            .and_then(|()| append_vote_decisions(cx, change.demoted(), false))
         {
             if rejection == Rejection::HandingOver {
                 self.hand_over_before(cx, &change);
             }
-            return cx.refuse_request(id, rejection);
+            return cx.reject_request(id, rejection);
         }
         let promoted: Vec<NodeId> = change.promoted().collect();
         let before = cx.last_index();
         cx.handle_raft(raft::Input::Change { id: Some(id), change });
         if cx.last_index() > before {
             // This write may be lost: a voter keeps its vote whatever the directory says.
-            let _ = decide_votes(cx, promoted.into_iter(), true);
+            let _ = append_vote_decisions(cx, promoted.into_iter(), true);
         }
     }
 
     /// Checks that this node is the leader and can make the change now.
-    fn judge(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
+    fn check_change(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
         let Some(raft) = &cx.raft else { return Err(Rejection::NotFormed) };
         if !cx.leads() {
             return Err(cx.not_leader());
         }
-        if proposals.under_way() >= cx.config.limits.proposals_max {
+        if proposals.in_flight() >= cx.config.limits.proposals_max {
             return Err(Rejection::Busy);
         }
         let next = raft.check_change(change)?;
@@ -360,12 +362,12 @@ impl MemberTracker {
         } else if to == Some(cx.config.id) {
             return reply_handed_over(cx, id);
         } else if let Some(to) = self.successor(cx, to) {
-            self.hand_over = Some((id, cx.now + patience(cx)));
+            self.hand_over = Some((id, cx.now + activity_timeout(cx)));
             return cx.handle_raft(raft::Input::HandOver(to));
         } else {
             Rejection::NoSuccessor
         };
-        cx.refuse_request(id, rejection);
+        cx.reject_request(id, rejection);
     }
 
     /// Returns the wanted voter if it is active, or by default the best successor.
@@ -373,9 +375,8 @@ impl MemberTracker {
         let voters = cx.membership()?;
         match wanted {
             Some(node) if !may_take_over(cx, node) => None,
-            Some(node) => {
-                (voters.voters().contains(&node) && self.working_members(cx).contains(&node)).then_some(node)
-            }
+            Some(node) => (voters.voters().contains(&node) && self.acknowledging_members(cx).contains(&node))
+                .then_some(node),
             None => self.best_successor(cx, voters),
         }
     }
@@ -394,7 +395,7 @@ impl MemberTracker {
     /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
     fn successors(&self, cx: &Context, next: &Membership) -> Vec<Progress> {
         let raft = cx.raft.as_ref().expect("the membership comes from Raft");
-        let active = self.working_members(cx);
+        let active = self.acknowledging_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
             *node != cx.config.id
@@ -433,7 +434,7 @@ impl MemberTracker {
     fn end_hand_over(&mut self, cx: &mut Context) {
         if let Some((id, _)) = self.hand_over.take() {
             if cx.leads() {
-                cx.refuse_request(id, Rejection::StillLeads);
+                cx.reject_request(id, Rejection::StillLeads);
             } else {
                 reply_handed_over(cx, id);
             }
@@ -504,7 +505,7 @@ impl MemberTracker {
             let change = Change::one(Step::Remove(former));
             return self.preserves_quorum(cx, &change).then_some(change);
         }
-        if former == cx.config.id || cx.now < self.activity(former)?.last_message_at + silence() {
+        if former == cx.config.id || cx.now < self.activity(former)?.last_message_at + retirement_delay() {
             return None;
         }
         let step = if has_last_copy(cx, former) {
@@ -523,17 +524,17 @@ impl MemberTracker {
 impl Part for MemberTracker {
     fn deadline(&self, _: &Context) -> Option<Instant> {
         let hand_over = self.hand_over.as_ref().map(|(_, until)| *until);
-        self.reviews_at.into_iter().chain(hand_over).min()
+        self.next_review_at.into_iter().chain(hand_over).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.hand_over.as_ref().is_some_and(|(_, until)| *until <= cx.now) {
             self.end_hand_over(cx);
         }
-        if self.reviews_at.is_some_and(|at| at <= cx.now) {
-            self.reviews_at = None;
-            self.note_rounds(cx);
-            invite_newcomers(cx);
+        if self.next_review_at.is_some_and(|at| at <= cx.now) {
+            self.next_review_at = None;
+            self.update_catch_up_rounds(cx);
+            invite_joiners(cx);
             let change = self.promotion(cx).or_else(|| self.replacement(cx)).or_else(|| self.retirement(cx));
             if let Some(change) = change {
                 cx.handle_raft(raft::Input::Change { id: None, change });
@@ -546,10 +547,10 @@ impl Part for MemberTracker {
 
     /// Resets the state after a change of role or leader. A new leader treats every member as active at first. A leadership
     /// transfer ends when another node leads.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
         // Earlier leaders may have written listings that are not applied here yet.
-        cx.decided_at = if cx.leads() { cx.last_index() } else { LogIndex::default() };
+        cx.last_decision_index = if cx.leads() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
             self.end_hand_over(cx);
@@ -571,13 +572,13 @@ impl Part for MemberTracker {
     }
 }
 
-fn patience(cx: &Context) -> Duration {
-    cx.election_timeout() * PATIENCE_FACTOR
+fn activity_timeout(cx: &Context) -> Duration {
+    cx.election_timeout() * ACTIVITY_TIMEOUT_FACTOR
 }
 
 /// Checks that a node has announced itself, and is listed as voting or as a standby.
 fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
-    cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
+    cx.member_record(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
 }
 
 fn is_suspended(cx: &Context, node: NodeId) -> bool {
@@ -590,11 +591,11 @@ fn is_suspended(cx: &Context, node: NodeId) -> bool {
 pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
     if cx.cluster_state.lists_suspended_members() {
         let is_voter = cx.is_voter(node);
-        let listing = match cx.listed(node) {
+        let listing = match cx.member_record(node) {
             Some(known) => Listing { votes: known.votes || is_voter, ..known.clone() },
             None => Listing { address, token: Token::default(), votes: is_voter },
         };
-        if decide(cx, node, listing).is_err() {
+        if append_decision(cx, node, listing).is_err() {
             // The member announces itself again.
             return;
         }
@@ -603,29 +604,33 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
 }
 
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
-fn invite_newcomers(cx: &mut Context) {
+fn invite_joiners(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
     let awaited = listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node);
     for to in awaited.collect::<Vec<NodeId>>() {
-        cx.tell_address(to, cx.config.id, cx.config.address.clone());
+        cx.send_address(to, cx.config.id, cx.config.address.clone());
     }
 }
 
 /// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
 /// listed when it announces itself, according to its role at that time.
-fn decide_votes(cx: &mut Context, nodes: impl Iterator<Item = NodeId>, votes: bool) -> Result<(), Rejection> {
+fn append_vote_decisions(
+    cx: &mut Context,
+    nodes: impl Iterator<Item = NodeId>,
+    votes: bool,
+) -> Result<(), Rejection> {
     for node in nodes {
-        if let Some(known) = cx.listed(node) {
+        if let Some(known) = cx.member_record(node) {
             let listing = Listing { votes, ..known.clone() };
-            decide(cx, node, listing)?;
+            append_decision(cx, node, listing)?;
         }
     }
     Ok(())
 }
 
 /// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
-fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
-    if cx.has_applied_decisions() && cx.listed(node) == Some(&listing) {
+fn append_decision(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
+    if cx.has_applied_decisions() && cx.member_record(node) == Some(&listing) {
         return Ok(());
     }
     let before = cx.last_index();
@@ -635,7 +640,7 @@ fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Reject
     if last == before {
         return Err(Rejection::Busy);
     }
-    cx.decided_at = last;
+    cx.last_decision_index = last;
     Ok(())
 }
 
@@ -643,7 +648,7 @@ fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Reject
 /// whether a member votes.
 pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
     let membership = cx.membership();
-    let votes = match cx.listed(node) {
+    let votes = match cx.member_record(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
         Some(known) if cx.is_member(node) || is_suspended(cx, node) => known.votes,

@@ -146,7 +146,11 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     catch_up(&mut node);
     let promote = vec![Step::Promote(id(7))];
     assert_eq!(
-        node.core.state.tracker.judge(&node.core.cx, &node.core.state.proposals, &Change::Steps(promote)),
+        node.core.state.tracker.check_change(
+            &node.core.cx,
+            &node.core.state.proposals,
+            &Change::Steps(promote)
+        ),
         Err(Rejection::NotCaughtUp(id(7)))
     );
     let last = node.indexes().unwrap().last;
@@ -325,7 +329,7 @@ fn successors(outputs: &[Output]) -> Vec<NodeId> {
 
 /// A fourth member, which stands by.
 fn with_standby(node: &mut Node<KeyValue>) {
-    decide(&mut node.core.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
+    append_decision(&mut node.core.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
     commit(node, Step::AddLearner(id(4)));
     assert!(node.membership().unwrap().learners().contains(&id(4)));
 }
@@ -465,7 +469,7 @@ fn leadership_is_not_transferred_to_a_voter_that_is_losing_its_vote() {
 fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
-    node.core.cx.note_fetch(id(2));
+    node.core.cx.record_fetch(id(2));
     node.core.state.tracker.hand_over_to_best(&mut node.core.cx);
     assert_eq!(successors(&settle(&mut node)), []);
     assert!(node.core.cx.leads());
@@ -474,9 +478,9 @@ fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
 #[test]
 fn leader_never_retires_itself() {
     let mut node = leader_of_three();
-    node.core.cx.now = Instant::ORIGIN + silence() * 2;
+    node.core.cx.now = Instant::ORIGIN + retirement_delay() * 2;
     for member in [2, 3] {
-        node.core.state.tracker.hear(&node.core.cx, id(member));
+        node.core.state.tracker.record_message(&node.core.cx, id(member));
     }
     assert_eq!(node.core.state.tracker.retire(&node.core.cx, id(1), id(3)), None);
 }
@@ -505,7 +509,7 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
 #[test]
 fn suspension_waits_while_a_voter_of_the_quorum_fetches_its_state() {
     let mut node = leader_of_three();
-    node.core.cx.note_fetch(id(2));
+    node.core.cx.record_fetch(id(2));
     let outputs = announce(&mut node, 3, says(3, 5, Life::Damaged, None));
     assert_eq!(notices(&outputs), [Notice::Noted { begins: None }]);
 }
@@ -537,7 +541,7 @@ fn standby_replaces_a_suspended_voter_however_it_was_listed() {
     for listed in [Some(true), Some(false), None] {
         let mut node = leader_of_three_at(6);
         if let Some(votes) = listed {
-            decide(&mut node.core.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
+            append_decision(&mut node.core.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
             pass(&mut node, Duration::from_millis(20), &[]);
         }
         with_standby(&mut node);
@@ -546,7 +550,7 @@ fn standby_replaces_a_suspended_voter_however_it_was_listed() {
         assert!(is_suspended(&node.core.cx, id(3)));
         pass(&mut node, Duration::from_secs(2), &[4]);
         assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from([1, 2, 4].map(id)), "{listed:?}");
-        assert_eq!(node.core.cx.listed(id(3)), None);
+        assert_eq!(node.core.cx.member_record(id(3)), None);
     }
 }
 
@@ -587,6 +591,10 @@ fn member_is_not_listed_behind_its_removal() {
         }
         announce(&mut node, 3, says(3, 0, Life::Member, None));
         assert!(node.core.cx.was_removed(id(3)));
-        assert_eq!(node.core.cx.listed(id(3)), None, "it would never register for a higher feature level");
+        assert_eq!(
+            node.core.cx.member_record(id(3)),
+            None,
+            "it would never register for a higher feature level"
+        );
     }
 }

@@ -33,7 +33,7 @@ use crate::node::{Gossip, GossipMember, GossipStatus};
 use crate::swim::{self, Lifecycle, Start, Swim};
 
 /// Maximum number of members in a status.
-const SHOWN_MAX: usize = 1024;
+const STATUS_MEMBERS_MAX: usize = 1024;
 
 /// State of gossip in a node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -46,20 +46,20 @@ pub(in crate::node) struct GossipState {
     /// Whether the node is about to stop.
     is_leaving: bool,
     /// Next time at which this node sends its gossip address to connected nodes that gossip does not consider alive.
-    introduces_at: Option<Instant>,
+    next_introduction_at: Option<Instant>,
     own_address: OwnAddress,
 }
 
 impl GossipState {
     /// Handles a new time of the wall clock.
-    pub(in crate::node) fn note_wall_clock(&mut self, cx: &mut Context, wall: WallSeconds) {
+    pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall: WallSeconds) {
         self.wall = Some(wall);
         self.handle(cx, swim::Input::WallClock(wall));
         self.begin_gossip(cx);
     }
 
     /// Records that a batch is durable. The very first one holds the boot number.
-    pub(in crate::node) fn note_boot_is_durable(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn on_batch_durable(&mut self, cx: &mut Context) {
         self.is_boot_durable = true;
         self.begin_gossip(cx);
     }
@@ -73,7 +73,7 @@ impl GossipState {
         let Some(address) = self.own_address.own_gossip_address(cx) else { return };
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
-        let config = gossip.plan(cx.config.id, cx.boot, description.encode());
+        let config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
         // The seeds of a recovered or restored node may be those of a cluster that still runs, and has a member with its ID.
         let is_survivor = cx.cluster_state.loss().is_some_and(|loss| loss.survivor == cx.config.id);
         let seeds = if is_survivor { Vec::new() } else { config.seeds };
@@ -82,13 +82,13 @@ impl GossipState {
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
         self.due = swim.deadline();
         cx.swim = Some(LibraryBox::new(swim));
-        self.introduces_at = Some(cx.now);
+        self.next_introduction_at = Some(cx.now);
     }
 
     /// Input -> swim, if the node gossips.
     pub(in crate::node) fn handle(&mut self, cx: &mut Context, input: swim::Input) {
         if let swim::Input::Resolved { name, addresses } = &input
-            && let Some(address) = self.own_address.note_addresses(cx, name, addresses)
+            && let Some(address) = self.own_address.on_resolved(cx, name, addresses)
         {
             self.gossip_at(cx, address);
         }
@@ -121,18 +121,18 @@ impl GossipState {
 
 impl Part for GossipState {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        [self.due, self.introduces_at, self.own_address.deadline()].into_iter().flatten().min()
+        [self.due, self.next_introduction_at, self.own_address.deadline()].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        self.own_address.ask_own_address_if_due(cx);
+        self.own_address.resolve_if_due(cx);
         if let Some(swim) = &mut cx.swim {
             swim.handle_timeout(cx.now);
             self.due = swim.deadline();
         }
-        if self.introduces_at.is_some_and(|at| at <= cx.now) {
+        if self.next_introduction_at.is_some_and(|at| at <= cx.now) {
             let interval = cx.config.gossip.as_ref().map(|gossip| gossip.timing.heal_interval);
-            self.introduces_at = interval.map(|interval| cx.now + interval);
+            self.next_introduction_at = interval.map(|interval| cx.now + interval);
             for node in cx.links.reached() {
                 self.introduce_to(cx, node);
             }
@@ -166,13 +166,13 @@ pub(in crate::node) fn gossip_status(cx: &Context) -> Option<GossipStatus> {
     let mut members: Vec<GossipMember> = swim.members().map(show).collect();
     let total = members.len();
     members.sort_unstable_by_key(|member| member.node);
-    members.truncate(SHOWN_MAX);
+    members.truncate(STATUS_MEMBERS_MAX);
     Some(GossipStatus { lifecycle: swim.lifecycle(), health: swim.health(), total, members })
 }
 
 impl Gossip {
     /// Builds the SWIM configuration of this node.
-    pub(in crate::node) fn plan(
+    pub(in crate::node) fn swim_config(
         &self,
         id: NodeId,
         boot: crate::base::id::BootId,

@@ -34,18 +34,18 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Address at which others reach this node's gossip.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct OwnAddress {
-    found: Option<SocketAddr>,
-    asks_at: Option<Instant>,
+    current: Option<SocketAddr>,
+    next_lookup_at: Option<Instant>,
 }
 
 impl OwnAddress {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.asks_at
+        self.next_lookup_at
     }
 
     /// Stops the search. A node that leaves needs no address.
     pub(super) fn stop(&mut self) {
-        self.asks_at = None;
+        self.next_lookup_at = None;
     }
 
     /// Returns the address to advertise. Starts the search for it if it is unknown.
@@ -54,28 +54,29 @@ impl OwnAddress {
         if !configured.ip().is_unspecified() {
             return Some(configured);
         }
-        if self.found.is_none() && self.asks_at.is_none() {
-            self.asks_at = Some(cx.now);
-            self.ask_own_address_if_due(cx);
+        if self.current.is_none() && self.next_lookup_at.is_none() {
+            self.next_lookup_at = Some(cx.now);
+            self.resolve_if_due(cx);
         }
-        self.found
+        self.current
     }
 
-    pub(super) fn ask_own_address_if_due(&mut self, cx: &mut Context) {
-        let Some(gossip) = cx.config.gossip.as_ref().filter(|_| self.asks_at.is_some_and(|at| at <= cx.now))
+    pub(super) fn resolve_if_due(&mut self, cx: &mut Context) {
+        let Some(gossip) =
+            cx.config.gossip.as_ref().filter(|_| self.next_lookup_at.is_some_and(|at| at <= cx.now))
         else {
             return;
         };
-        let interval = if self.found.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
-        self.asks_at = Some(cx.now + interval);
+        let interval = if self.current.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
+        self.next_lookup_at = Some(cx.now + interval);
         // The transport has to know a peer to find the address from which this node reaches it.
-        let peers = gossip.seeds.iter().filter(|_| self.found.is_none()).cloned();
+        let peers = gossip.seeds.iter().filter(|_| self.current.is_none()).cloned();
         let names = peers.chain(gossip.own_name(&cx.config.address));
         cx.outputs.extend(names.map(|name| Output::Gossip(swim::Output::Resolve(name))));
     }
 
     /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.
-    pub(super) fn note_addresses(
+    pub(super) fn on_resolved(
         &mut self,
         cx: &mut Context,
         name: &PeerName,
@@ -83,7 +84,7 @@ impl OwnAddress {
     ) -> Option<SocketAddr> {
         let gossip = cx.config.gossip.as_ref().filter(|gossip| gossip.address.ip().is_unspecified())?;
         let wildcard = gossip.wildcard();
-        let found = self.found;
+        let current = self.current;
         let is_wildcard = wildcard.as_ref() == Some(name);
         if !is_wildcard && gossip.own_name(&cx.config.address).as_ref() != Some(name) {
             return None;
@@ -94,13 +95,13 @@ impl OwnAddress {
         let usable = addresses.iter().filter(is_usable).copied();
         // A name with several addresses may list them in any order, so an address that is in use is kept. Otherwise
         // IPv4 is preferred, because members without IPv6 can reach it.
-        let best = usable.min_by_key(|address| (Some(*address) != found, address.is_ipv6()));
+        let best = usable.min_by_key(|address| (Some(*address) != current, address.is_ipv6()));
         // A lookup that fails temporarily changes nothing.
-        let asks_transport = !is_wildcard && (found.is_none() || !addresses.is_empty());
-        if best.is_none() && asks_transport {
+        let needs_transport_lookup = !is_wildcard && (current.is_none() || !addresses.is_empty());
+        if best.is_none() && needs_transport_lookup {
             cx.outputs.extend(wildcard.map(|name| Output::Gossip(swim::Output::Resolve(name))));
         }
-        self.found = best.or(found);
+        self.current = best.or(current);
         best
     }
 }

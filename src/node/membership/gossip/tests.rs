@@ -98,9 +98,9 @@ fn node_does_not_wait_for_peer_that_gossip_declares_dead() {
     let request = Request::Query { query: bytes::Bytes::from_static(b"k") };
     node.handle(node.core.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(&mut node);
-    node.core_mut().note_gossip(swim::Event::Suspected(id(2)));
+    node.core_mut().on_gossip_event(swim::Event::Suspected(id(2)));
     assert_eq!(replies(settle(&mut node)), [], "a suspicion is nothing yet");
-    node.core_mut().note_gossip(swim::Event::Dead(id(2)));
+    node.core_mut().on_gossip_event(swim::Event::Dead(id(2)));
     let told = replies(settle(&mut node));
     assert_eq!(told, [(1, Reply::Rejected(Rejection::Unconfirmed))]);
 }

@@ -46,7 +46,7 @@ use crate::raft::{self, Change, ChangeError, SoftState, Step};
 use crate::swim;
 
 /// Number of members that are dialled at a time to find the cluster.
-const ASKED_AT_ONCE: usize = 3;
+const DIALS_AT_ONCE: usize = 3;
 /// Interval between announcements, as a multiple of the longest election timeout.
 const INTERVAL_FACTOR: u32 = 2;
 
@@ -54,14 +54,14 @@ const INTERVAL_FACTOR: u32 = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct JoinState {
     /// Time of the next announcement, if the node has to announce itself.
-    announces_at: Option<Instant>,
+    next_announcement_at: Option<Instant>,
     /// Leader that has accepted the announcement, and the lowest index of a first snapshot. The node accepts a first
     /// snapshot only from this leader, and none with a lower index.
-    host: Option<(NodeId, LogIndex)>,
+    snapshot_source: Option<(NodeId, LogIndex)>,
     /// ID from the last [`Notice::Prove`], which the next announcement repeats.
     proves: Option<CallId>,
     /// Number of the last [`Notice::Prove`] that this node sent.
-    last_question: u64,
+    last_challenge: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
     challenges: SortedMap<NodeId, CallId>,
     /// Number of members that were dialled so far to find the cluster.
@@ -87,8 +87,8 @@ type Compatibility = Option<Result<(), OtherRules>>;
 
 impl JoinState {
     /// Checks that this node accepts a first snapshot at `index` from `node`.
-    pub(in crate::node) fn is_host(&self, node: NodeId, index: LogIndex) -> bool {
-        self.host.is_some_and(|(host, begins)| host == node && begins <= index)
+    pub(in crate::node) fn is_snapshot_source(&self, node: NodeId, index: LogIndex) -> bool {
+        self.snapshot_source.is_some_and(|(host, begins)| host == node && begins <= index)
     }
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
@@ -97,29 +97,29 @@ impl JoinState {
         let wanted = match cx.formation.standing() {
             FormationState::Joining { .. } => Some(cx.now),
             FormationState::Formed(_) | FormationState::Joined { .. } => {
-                is_misplaced(cx).then(|| cx.now + interval)
+                needs_announcement(cx).then(|| cx.now + interval)
             }
             FormationState::Fresh
             | FormationState::Pledged(_)
             | FormationState::Damaged
             | FormationState::Removed => None,
         };
-        self.announces_at = wanted.map(|wanted| self.announces_at.unwrap_or(wanted));
+        self.next_announcement_at = wanted.map(|wanted| self.next_announcement_at.unwrap_or(wanted));
     }
 
     /// Stops the announcements if a new connection has ended the need for them.
-    pub(in crate::node) fn note_connected(&mut self, cx: &Context) {
-        if self.announces_at.is_some() {
+    pub(in crate::node) fn on_connected(&mut self, cx: &Context) {
+        if self.next_announcement_at.is_some() {
             self.consider_announcing(cx);
         }
     }
 
     fn announce_if_due(&mut self, cx: &mut Context) {
-        if self.announces_at.is_none_or(|at| at > cx.now) {
+        if self.next_announcement_at.is_none_or(|at| at > cx.now) {
             return;
         }
         let interval = cx.election_timeout() * INTERVAL_FACTOR;
-        self.announces_at = Some(cx.now + interval);
+        self.next_announcement_at = Some(cx.now + interval);
         let life = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
             FormationState::Joining { repairs: false, .. } => Life::New,
@@ -131,10 +131,10 @@ impl JoinState {
             | FormationState::Removed => Life::Member,
         };
         let proves = self.proves;
-        let message = PeerMessage::Announce { listing: cx.listing(), life, proves };
+        let message = PeerMessage::Announce { listing: cx.own_member_record(), life, proves };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
         match leader {
-            Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.listing()),
+            Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.own_member_record()),
             Some(leader) => cx.send_to(leader, message),
             None => {
                 if cx.links.connected().next().is_none() {
@@ -159,10 +159,10 @@ impl JoinState {
     /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
     /// a current one may lead to the suspension of a member.
     pub(in crate::node) fn challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
-        let next = cx.call_id(self.last_question + 1);
+        let next = cx.call_id(self.last_challenge + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let call = *self.challenges.entry(node).or_insert(next);
-        self.last_question = self.last_question.max(call.number);
+        self.last_challenge = self.last_challenge.max(call.number);
         cx.notify(node, token, Notice::Prove(call));
     }
 
@@ -178,11 +178,11 @@ impl JoinState {
                     cx.add_temporary_peer(leader, &address);
                 }
             }
-            Notice::Noted { begins } => self.host = begins.map(|begins| (from, begins)),
+            Notice::Noted { begins } => self.snapshot_source = begins.map(|begins| (from, begins)),
             Notice::Prove(call) if self.proves == Some(call) => {}
             Notice::Prove(call) => {
                 self.proves = Some(call);
-                self.announces_at = self.announces_at.map(|at| at.min(cx.now));
+                self.next_announcement_at = self.next_announcement_at.map(|at| at.min(cx.now));
             }
             Notice::Refused(refusal) => {
                 cx.formation.handle(cx.now, formation::Input::Refused(refusal));
@@ -209,9 +209,9 @@ impl JoinState {
             removal_reported_by.insert(from);
         }
         removal_reported_by.retain(|node| membership.is_voter(*node));
-        let mut sure = removal_reported_by.clone();
-        sure.extend(is_in_log.then_some(own));
-        if membership.is_quorum(&sure) {
+        let mut confirming = removal_reported_by.clone();
+        confirming.extend(is_in_log.then_some(own));
+        if membership.is_quorum(&confirming) {
             cx.formation.handle(cx.now, formation::Input::PutOut);
         }
     }
@@ -227,19 +227,19 @@ impl JoinState {
         let Some(swim) = cx.swim.as_deref() else { return };
         let live = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
         let live: Vec<NodeId> = swim.members().filter(live).map(|member| member.record.id).collect();
-        for turn in 0..live.len().min(ASKED_AT_ONCE) {
+        for turn in 0..live.len().min(DIALS_AT_ONCE) {
             let node = live[(self.dialled + turn) % live.len()];
             if let Some(address) = cx.gossiped_address(node) {
                 cx.add_temporary_peer(node, &address);
             }
         }
-        self.dialled += ASKED_AT_ONCE;
+        self.dialled += DIALS_AT_ONCE;
     }
 }
 
 impl Part for JoinState {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.announces_at.into_iter().chain(cx.links.deadline()).min()
+        self.next_announcement_at.into_iter().chain(cx.links.deadline()).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -249,7 +249,7 @@ impl Part for JoinState {
         self.announce_if_due(cx);
     }
 
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         self.challenges.clear();
         self.consider_announcing(cx);
     }
@@ -261,10 +261,10 @@ impl Part for JoinState {
 }
 
 /// Checks whether a member has another address than the directory lists, or has lost contact with its cluster.
-fn is_misplaced(cx: &Context) -> bool {
+fn needs_announcement(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_member = cx.is_member(cx.config.id);
-    let is_listed = cx.listed(cx.config.id) == Some(&cx.listing());
+    let is_listed = cx.member_record(cx.config.id) == Some(&cx.own_member_record());
     let is_alone = raft.membership().members().eq([cx.config.id]);
     !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)
 }
@@ -301,8 +301,9 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
 fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let raft = cx.raft.as_ref().expect("only a member handles an announcement");
     let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
-    let has_moved =
-        |node: NodeId, address: &PeerName| cx.listed(node).is_none_or(|listing| listing.address != *address);
+    let has_moved = |node: NodeId, address: &PeerName| {
+        cx.member_record(node).is_none_or(|listing| listing.address != *address)
+    };
     let is_new = has_moved(from, &address);
     let mut introductions = Vec::new();
     for node in others {
@@ -315,13 +316,13 @@ fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
         }
     }
     for (to, node, address) in introductions {
-        cx.tell_address(to, node, address);
+        cx.send_address(to, node, address);
     }
 }
 
 /// Checks that a notice is for this node and its current disk.
-pub(in crate::node) fn is_to_us(cx: &Context, to: NodeId, token: Option<Token>) -> bool {
-    to == cx.config.id && token.is_none_or(|token| token == cx.listing().token)
+pub(in crate::node) fn is_addressed_to_this_node(cx: &Context, to: NodeId, token: Option<Token>) -> bool {
+    to == cx.config.id && token.is_none_or(|token| token == cx.own_member_record().token)
 }
 
 pub(in crate::node) fn next_join_step(
@@ -330,14 +331,14 @@ pub(in crate::node) fn next_join_step(
     from: NodeId,
     listing: &Listing,
     life: Life,
-    objection: Compatibility,
+    compatibility: Compatibility,
 ) -> JoinStep {
     let Some(raft) = cx.raft.as_ref().filter(|_| cx.has_applied_decisions()) else {
         return JoinStep::Nothing;
     };
     let own = cx.config.id;
     let membership = raft.membership();
-    let known = cx.listed(from);
+    let known = cx.member_record(from);
     let listing = listing_of(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
@@ -349,7 +350,7 @@ pub(in crate::node) fn next_join_step(
             let reason = "this node has the log of another cluster: empty its data directory".to_owned();
             return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
         }
-        match objection {
+        match compatibility {
             // The node announces itself again.
             None => return JoinStep::Nothing,
             Some(Err(error)) => {
@@ -395,7 +396,7 @@ fn join_step_for_other_disk(
         let reason = "without this node, the live voters do not form a quorum".to_owned();
         return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
     }
-    if !raft.membership().is_quorum(&(&active & &tracker.working_members(cx))) {
+    if !raft.membership().is_quorum(&(&active & &tracker.acknowledging_members(cx))) {
         return JoinStep::Nothing;
     }
     match raft.check_change(&suspend) {
@@ -410,7 +411,7 @@ pub(in crate::node) fn record_listing(cx: &mut Context, node: NodeId, listing: L
     // Nothing would delete a listing that follows the removal of its member.
     let is_leaving =
         |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);
-    if cx.listed(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
+    if cx.member_record(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
         let entry = seal_listing(cx.cluster_time(), node, listing);
         cx.handle_raft(raft::Input::Note(entry));
     }

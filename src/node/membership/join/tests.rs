@@ -123,15 +123,18 @@ fn address_of_a_member_is_dialed_again_if_a_removed_node_that_is_still_listed_an
 
 #[test]
 fn first_snapshot_must_not_be_older_than_the_admission() {
-    let join = JoinState { host: Some((id(2), LogIndex::new(5))), ..JoinState::default() };
-    assert_eq!([4, 5, 6].map(|index| join.is_host(id(2), LogIndex::new(index))), [false, true, true]);
+    let join = JoinState { snapshot_source: Some((id(2), LogIndex::new(5))), ..JoinState::default() };
+    assert_eq!(
+        [4, 5, 6].map(|index| join.is_snapshot_source(id(2), LogIndex::new(index))),
+        [false, true, true]
+    );
 }
 
 #[test]
 fn unchanged_listing_is_not_appended_again() {
     let mut node = leader();
     let before = node.core.cx.last_index();
-    let listing = node.core.cx.listing();
+    let listing = node.core.cx.own_member_record();
     for _ in 0..2 {
         record_listing(&mut node.core.cx, id(1), listing.clone());
         settle(&mut node);

@@ -72,11 +72,11 @@ const DOUBLINGS_MAX: u32 = 5;
 pub(in crate::node) struct Leadership {
     pub(in crate::node) priority: u8,
     pub(in crate::node) reach: Reach,
-    reviews_at: Instant,
+    next_review_at: Instant,
     /// Whether the last review found that another voter should campaign first.
-    defers: bool,
+    should_defer: bool,
     /// Whether this node leads or is a candidate, so that a probation follows if it loses.
-    contends: bool,
+    is_contending: bool,
     /// Number of consecutive reviews in which each voter has outranked this leader.
     rivals: SortedMap<NodeId, u32>,
     /// Transfers that this leader has begun in its term. Each one blocks commands until it fails.
@@ -103,12 +103,12 @@ impl Leadership {
 
     /// Returns whether this node lets its election timeout pass. It then forgets its leader, and campaigns at the next one.
     pub(in crate::node) fn defers_campaign(&self, cx: &Context) -> bool {
-        self.defers && cx.leader().is_some()
+        self.should_defer && cx.leader().is_some()
     }
 
     /// Reports a change of the fitness without waiting for the next review.
     pub(in crate::node) fn review_soon(&mut self, cx: &Context) {
-        self.reviews_at = cx.now;
+        self.next_review_at = cx.now;
     }
 
     /// Returns whether this leader is about to resign.
@@ -124,7 +124,7 @@ impl Leadership {
         measured: Fitness,
         queued: usize,
     ) {
-        self.reviews_at = cx.now.next_period(cx.config.timing.election_timeout.start);
+        self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.leads();
         self.reach.review(cx, self.priority > 0, !(is_on_probation && self.probation.was_cut_off));
@@ -136,7 +136,7 @@ impl Leadership {
             Fitness { priority: self.priority, ..measured }
         };
         if cx.leads() {
-            cx.note_fitness(cx.config.id, own);
+            cx.record_fitness(cx.config.id, own);
             self.consider_resigning(cx, tracker, own, queued);
         } else {
             self.report(cx, own);
@@ -152,7 +152,7 @@ impl Leadership {
         let timing = &cx.config.timing;
         let goes_first =
             |node: &NodeId| Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, 0);
-        self.defers = own.unfitness(timing, 0).is_some() || others.iter().any(goes_first);
+        self.should_defer = own.unfitness(timing, 0).is_some() || others.iter().any(goes_first);
         for node in others {
             let is_concerned = self.priority > 0 || Some(node) == leader;
             if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
@@ -178,8 +178,8 @@ impl Leadership {
         let rivals = successors.iter().filter(is_rival);
         let count = |node: &NodeId| self.rivals.get(node).map_or(1, |reviews| reviews.saturating_add(1));
         self.rivals = rivals.map(|node| (*node, count(node))).collect();
-        let handicap = own.unfitness(timing, queued);
-        let unfitness = handicap.or(is_cut_off.then_some(Unfitness::CutOff));
+        let own_unfitness = own.unfitness(timing, queued);
+        let unfitness = own_unfitness.or(is_cut_off.then_some(Unfitness::CutOff));
         let needed = match unfitness {
             Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => REVIEWS_IF_UNABLE,
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
@@ -192,16 +192,16 @@ impl Leadership {
         let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
         let Some(to) = successors.into_iter().find(has_lasted) else { return };
         // An older report may be that of an earlier process. A fit leader can wait for the next one.
-        if handicap.is_none() && !cx.has_just_reported(to) {
+        if own_unfitness.is_none() && !cx.has_just_reported(to) {
             return;
         }
         self.rivals.clear();
         self.attempts = self.attempts.saturating_add(1);
-        let is_slow = handicap.is_some() && own.obstacle.is_none();
+        let is_slow = own_unfitness.is_some() && own.obstacle.is_none();
         self.probation.delay = if is_slow { own.delay(queued) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
         // To yield to a higher priority is no failure.
-        self.contends = unfitness.is_some();
+        self.is_contending = unfitness.is_some();
         cx.event(Event::Resigning { to, unfitness });
         cx.handle_raft(raft::Input::HandOver(to));
     }
@@ -222,7 +222,7 @@ impl Part for Leadership {
         let members = cx.membership().filter(|members| members.contains(cx.config.id))?;
         // Counting the voters is much cheaper than merging all members, and this runs after each step.
         let has_others = members.voters().len() > 1 || members.members().nth(1).is_some();
-        has_others.then_some(self.reviews_at)
+        has_others.then_some(self.next_review_at)
     }
 
     /// Does nothing: the review needs the measurements of other parts, so the node calls it after all parts have run.
@@ -236,20 +236,20 @@ impl Part for Leadership {
     }
 
     /// Begins or ends a probation, and tells a new leader at once.
-    fn handle_standing(&mut self, cx: &mut Context, standing: SoftState) {
-        let contends = matches!(standing.role, Role::Leader | Role::Candidate);
-        if standing.role == Role::Leader {
+    fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
+        let is_contending = matches!(soft_state.role, Role::Leader | Role::Candidate);
+        if soft_state.role == Role::Leader {
             self.probation.until = cx.now;
             self.probation.delay = Duration::ZERO;
             self.probation.was_cut_off = false;
-        } else if self.contends && !contends && self.probation.until <= cx.now {
+        } else if self.is_contending && !is_contending && self.probation.until <= cx.now {
             self.probation.begin(cx);
         }
-        self.contends = contends;
+        self.is_contending = is_contending;
         self.rivals.clear();
         self.attempts = 0;
-        if standing.leader.is_some() {
-            self.reviews_at = cx.now;
+        if soft_state.leader.is_some() {
+            self.next_review_at = cx.now;
         }
     }
 
@@ -260,7 +260,7 @@ impl Part for Leadership {
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
-        self.reviews_at = cx.now;
+        self.next_review_at = cx.now;
     }
 }
 

@@ -21,7 +21,7 @@ const VALID_FACTOR: u32 = 2;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reach {
     /// Time of the last answer of each member.
-    answered: SortedMap<NodeId, Instant>,
+    last_response_at: SortedMap<NodeId, Instant>,
     /// The members that each node has last missed, and the time of that report.
     reports: SortedMap<NodeId, (BTreeSet<NodeId>, Instant)>,
     /// The members that this node has missed at its last review, if it has measured them.
@@ -29,13 +29,13 @@ pub(in crate::node) struct Reach {
 }
 
 impl Reach {
-    pub(in crate::node) fn note_answer(&mut self, cx: &Context, from: NodeId) {
+    pub(in crate::node) fn record_response(&mut self, cx: &Context, from: NodeId) {
         if cx.is_member(from) {
-            self.answered.insert(from, cx.now);
+            self.last_response_at.insert(from, cx.now);
         }
     }
 
-    pub(in crate::node) fn note_report(&mut self, cx: &Context, from: NodeId, unreached: BTreeSet<NodeId>) {
+    pub(in crate::node) fn record_report(&mut self, cx: &Context, from: NodeId, unreached: BTreeSet<NodeId>) {
         if cx.is_member(from) {
             self.reports.insert(from, (unreached, cx.now));
         }
@@ -44,16 +44,17 @@ impl Reach {
     /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
     /// `may_take_over`.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
-        self.answered.retain(|_, at| cx.now < *at + validity(cx));
+        self.last_response_at.retain(|_, at| cx.now < *at + validity(cx));
         self.reports.retain(|_, (_, at)| cx.now < *at + validity(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
-        let asking_leader =
+        let requesting_leader =
             cx.leader().filter(|leader| may_take_over && !cx.leads() && self.reports.contains_key(leader));
         // The first answers to a new leader are on their way.
-        let has_led_for_long = cx.leads_since.is_some_and(|(since, _)| since + validity(cx) <= cx.now);
-        let measures = if cx.leads() { has_led_for_long } else { has_priority || asking_leader.is_some() };
-        if !measures || !is_voter || !cx.can_send() {
+        let has_led_for_long = cx.leadership_start.is_some_and(|(since, _)| since + validity(cx) <= cx.now);
+        let should_measure =
+            if cx.leads() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
+        if !should_measure || !is_voter || !cx.can_send() {
             return;
         }
         self.measure(cx);
@@ -61,7 +62,7 @@ impl Reach {
             let voters = cx.membership().into_iter().flat_map(|members| members.voters().iter().copied());
             voters.filter(|voter| *voter != cx.config.id && !self.unreached.contains(voter)).collect()
         } else {
-            asking_leader.into_iter().collect()
+            requesting_leader.into_iter().collect()
         };
         for node in recipients {
             cx.send_to(node, PeerMessage::Unreached(self.unreached.clone()));
@@ -72,19 +73,24 @@ impl Reach {
     pub(super) fn is_below_leader(&self, cx: &Context) -> bool {
         let of_leader = cx.leader().and_then(|leader| self.reports.get(&leader));
         !cx.leads()
-            && self.unreached.iter().any(|node| of_leader.is_none_or(|(theirs, _)| !theirs.contains(node)))
+            && self
+                .unreached
+                .iter()
+                .any(|node| of_leader.is_none_or(|(unreached_by_peer, _)| !unreached_by_peer.contains(node)))
     }
 
     /// Returns whether a voter reaches all members that this leader does, and another one.
     pub(super) fn is_exceeded_by(&self, voter: NodeId) -> bool {
-        let theirs = self.reports.get(&voter).map(|(theirs, _)| theirs);
-        theirs.is_some_and(|theirs| theirs.len() < self.unreached.len() && theirs.is_subset(&self.unreached))
+        let unreached_by_peer = self.reports.get(&voter).map(|(unreached_by_peer, _)| unreached_by_peer);
+        unreached_by_peer.is_some_and(|unreached_by_peer| {
+            unreached_by_peer.len() < self.unreached.len() && unreached_by_peer.is_subset(&self.unreached)
+        })
     }
 
     fn measure(&mut self, cx: &mut Context) {
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
-            let answered = self.answered.get(&node);
+            let answered = self.last_response_at.get(&node);
             let is_lost = cx.links.has_lost(node);
             if is_lost || answered.is_none() {
                 self.unreached.insert(node);

@@ -138,7 +138,7 @@ fn fit_leader_does_not_yield_to_an_outdated_report() {
         cluster.pass(SECOND / 100);
     }
     let silent = cluster.nodes.get_mut(&preferred).unwrap();
-    silent.core.state.leadership.reviews_at = silent.core.cx.now + 60 * SECOND;
+    silent.core.state.leadership.next_review_at = silent.core.cx.now + 60 * SECOND;
     cluster.pass(10 * SECOND);
     assert_eq!(resignations(&cluster), 0);
 }
@@ -308,7 +308,7 @@ fn probation_begins_only_when_a_candidate_stops_campaigning() {
     let mut cx = crate::node::tests::leader().core.cx;
     let mut leadership = Leadership::default();
     let is_on_probation = [Role::Candidate, Role::Candidate, Role::Follower].map(|role| {
-        leadership.handle_standing(&mut cx, SoftState { role, term: BIRTH.term, leader: None });
+        leadership.handle_soft_state_change(&mut cx, SoftState { role, term: BIRTH.term, leader: None });
         cx.now < leadership.probation.until
     });
     assert_eq!(is_on_probation, [false, false, true]);

@@ -39,7 +39,7 @@ use crate::node::{Peer, Problem};
 use crate::raft;
 
 /// Time for which a node counts as foreign after its last greeting.
-pub(super) const MEMORY: Duration = Duration::from_secs(10);
+pub(super) const FOREIGN_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of foreign nodes that are remembered. Further ones are ignored.
 pub(super) const NODES_MAX: usize = 64;
 
@@ -47,14 +47,14 @@ pub(super) const NODES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Lineages {
     /// Lineage of the senders of messages without a stamp of their own, as the driver has announced it.
-    pub(in crate::node) stamp: Option<Lineage>,
+    pub(in crate::node) announced_lineage: Option<Lineage>,
     /// Links that are up, and have not shown the lineage of this node yet.
     unconfirmed: BTreeSet<PeerName>,
-    greets_at: Instant,
+    next_greeting_at: Instant,
     /// Nodes of other lineages, each with the time until which that counts.
     foreign: SortedMap<NodeId, (Lineage, Instant)>,
     /// Time before which this leader does not propose a lineage again.
-    proposes_at: Instant,
+    next_proposal_at: Instant,
 }
 
 /// The cluster from which a message comes.
@@ -68,10 +68,10 @@ pub(in crate::node) enum Source {
 
 /// What a greeting means for the rest of the node.
 #[derive(Debug, PartialEq)]
-pub(in crate::node) enum Finding {
+pub(in crate::node) enum GreetingOutcome {
     Nothing,
     /// The sender has answered with the lineage of this node.
-    Runs,
+    SameLineage,
     /// The sender has a later generation of this cluster.
     LaterGeneration {
         /// The address at which it has answered, if the greeting is an answer.
@@ -83,14 +83,14 @@ pub(in crate::node) enum Finding {
 
 impl Lineages {
     /// Greets the node at a link that has come up, as soon as this node can send.
-    pub(in crate::node) fn note_connected(&mut self, cx: &mut Context, name: &PeerName) {
+    pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, name: &PeerName) {
         if !cx.can_send() {
-            self.greets_at = cx.now;
+            self.next_greeting_at = cx.now;
         } else if self.unconfirmed.is_empty() {
-            self.greets_at = cx.now + cx.election_timeout();
+            self.next_greeting_at = cx.now + cx.election_timeout();
         }
         self.unconfirmed.insert(name.clone());
-        greet(cx, name);
+        send_greeting(cx, name);
     }
 
     /// Returns what a message shows about the cluster of its sender.
@@ -98,16 +98,16 @@ impl Lineages {
         &self,
         cx: &Context,
         from: NodeId,
-        stamp: Option<Lineage>,
+        lineage: Option<Lineage>,
         message: &PeerMessage,
     ) -> Source {
-        let greeted =
+        let lineage_in_greeting =
             if let PeerMessage::Greeting(greeting) = message { Some(greeting.lineage) } else { None };
         let is_doubtful = || {
-            (cx.is_joining_lineage() || self.has_greeted_as_foreign(cx, from))
+            (cx.is_joining_lineage() || self.is_known_as_foreign(cx, from))
                 && cx.links.reaching(from).all(|name| self.unconfirmed.contains(name))
         };
-        match greeted.or(stamp).or(self.stamp).zip(cx.lineage()) {
+        match lineage_in_greeting.or(lineage).or(self.announced_lineage).zip(cx.lineage()) {
             Some((theirs, own)) if theirs == own => Source::Own,
             None if !is_doubtful() => Source::Unknown,
             Some(_) | None => Source::Foreign,
@@ -115,7 +115,7 @@ impl Lineages {
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
-    pub(in crate::node) fn has_greeted_as_foreign(&self, cx: &Context, node: NodeId) -> bool {
+    pub(in crate::node) fn is_known_as_foreign(&self, cx: &Context, node: NodeId) -> bool {
         self.foreign.get(&node).is_some_and(|(_, until)| cx.now < *until)
     }
 
@@ -124,49 +124,49 @@ impl Lineages {
         cx: &mut Context,
         from: NodeId,
         greeting: &Greeting,
-    ) -> Finding {
-        let Some(own) = cx.lineage() else { return Finding::Nothing };
+    ) -> GreetingOutcome {
+        let Some(own) = cx.lineage() else { return GreetingOutcome::Nothing };
         if cx.is_name_revoked(from) {
             // An operator may have revoked a lost member. After a restore, only an answer stops that node.
             let is_left_behind = greeting.lineage != own && own.continues(&greeting.lineage);
-            if is_left_behind && !greeting.is_answer {
+            if is_left_behind && !greeting.is_response {
                 answer(cx, from, greeting);
             }
-            return Finding::Nothing;
+            return GreetingOutcome::Nothing;
         }
         let is_own = greeting.lineage == own;
         let link = &greeting.dialed;
-        let is_at_link = greeting.is_answer && cx.links.node_at(link) == Some(from);
+        let is_at_link = greeting.is_response && cx.links.node_at(link) == Some(from);
         if is_at_link && cx.links.set_foreign(link, !is_own) {
             cx.update_links();
         }
         if !is_own {
-            self.note_foreign(cx, from, greeting);
-        } else if self.has_greeted_as_foreign(cx, from) {
+            self.record_foreign(cx, from, greeting);
+        } else if self.is_known_as_foreign(cx, from) {
             // Nothing else shows which of the two nodes with this ID is to be dialled.
             cx.add_temporary_peer(from, &greeting.address);
         }
-        if !greeting.is_answer {
+        if !greeting.is_response {
             answer(cx, from, greeting);
         }
         if is_own && is_at_link {
             self.unconfirmed.remove(link);
-            Finding::Runs
+            GreetingOutcome::SameLineage
         } else if is_own {
-            Finding::Nothing
+            GreetingOutcome::Nothing
         } else if greeting.lineage.continues(&own) {
-            Finding::LaterGeneration { answered_at: is_at_link.then(|| link.clone()) }
+            GreetingOutcome::LaterGeneration { answered_at: is_at_link.then(|| link.clone()) }
         } else if greeting.lineage.cluster() != own.cluster() && is_claim(cx, from, greeting) {
-            Finding::Claimed
+            GreetingOutcome::Claimed
         } else {
-            Finding::Nothing
+            GreetingOutcome::Nothing
         }
     }
 
-    fn note_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
+    fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
         self.foreign.retain(|_, (_, until)| cx.now < *until);
         if self.foreign.len() < NODES_MAX || self.foreign.contains_key(&from) {
-            self.foreign.insert(from, (greeting.lineage, cx.now + MEMORY));
+            self.foreign.insert(from, (greeting.lineage, cx.now + FOREIGN_TTL));
         }
         // Clusters with different founders compare their ages, which needs a link in each direction.
         let has_other_founders =
@@ -175,8 +175,8 @@ impl Lineages {
             cx.add_temporary_peer(from, &greeting.address);
         } else if has_other_founders && cx.is_member(from) && from != cx.config.id {
             // The ID counts as foreign until the member names its founders again.
-            let question = PeerMessage::Formation(cx.formation.greeting());
-            cx.send_to(from, question);
+            let greeting_again = PeerMessage::Formation(cx.formation.greeting());
+            cx.send_to(from, greeting_again);
         }
     }
 
@@ -201,9 +201,9 @@ impl Lineages {
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         if cx.lineage().is_some() {
-            (!self.unconfirmed.is_empty() && cx.can_send()).then_some(self.greets_at)
+            (!self.unconfirmed.is_empty() && cx.can_send()).then_some(self.next_greeting_at)
         } else {
-            (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.proposes_at)
+            (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.next_proposal_at)
         }
     }
 
@@ -212,14 +212,14 @@ impl Part for Lineages {
             return;
         }
         if cx.lineage().is_none() {
-            self.proposes_at = cx.now + cx.election_timeout();
+            self.next_proposal_at = cx.now + cx.election_timeout();
             let entry = ControlEntry::BeginLineage(draw_id(cx.seed)).seal(cx.cluster_time());
             return cx.handle_raft(raft::Input::Note(entry));
         }
-        self.greets_at = cx.now + cx.election_timeout();
+        self.next_greeting_at = cx.now + cx.election_timeout();
         self.unconfirmed.retain(|name| cx.links.node_at(name).is_some());
         for name in &self.unconfirmed {
-            greet(cx, name);
+            send_greeting(cx, name);
         }
     }
 }
@@ -231,7 +231,7 @@ pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
 }
 
 /// Greets the node at a link that is up.
-pub(super) fn greet(cx: &mut Context, name: &PeerName) {
+pub(super) fn send_greeting(cx: &mut Context, name: &PeerName) {
     let node = cx.links.node_at(name).expect("only a link that is up is greeted");
     send(cx, node, name, None);
 }
@@ -243,7 +243,7 @@ fn answer(cx: &mut Context, to: NodeId, greeting: &Greeting) {
     }
 }
 
-fn send(cx: &mut Context, to: NodeId, link: &PeerName, answered: Option<&Greeting>) {
+fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Greeting>) {
     let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
         lineage,
@@ -251,8 +251,8 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, answered: Option<&Greetin
         origin: cx.cluster_state.descent().map_or(Origin::Restore, |descent| descent.origin),
         founders: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),
-        dialed: answered.map_or(link, |greeting| &greeting.dialed).clone(),
-        is_answer: answered.is_some(),
+        dialed: responds_to.map_or(link, |greeting| &greeting.dialed).clone(),
+        is_response: responds_to.is_some(),
         knows_recipient: cx.is_member(to),
     };
     if cx.can_send() {

@@ -72,7 +72,7 @@ fn stamp_tells_a_member_from_a_foreign_node_with_its_id() {
 
 #[test]
 fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_is_unreached() {
-    let greet = |cluster: &mut Cluster<KeyValue>, from: u64, founders: &[u64]| {
+    let send_greeting = |cluster: &mut Cluster<KeyValue>, from: u64, founders: &[u64]| {
         let generation = cluster.nodes[&1].lineage().unwrap().generation();
         let greeting = Greeting {
             lineage: Lineage::new(ClusterId::new(1), generation),
@@ -80,7 +80,7 @@ fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_
             founders: VoterSet::new(founders.iter().copied().map(id).collect()),
             address: name(9),
             dialed: name(1),
-            is_answer: false,
+            is_response: false,
             knows_recipient: false,
         };
         let message = PeerMessage::Greeting(Box::new(greeting));
@@ -90,11 +90,11 @@ fn node_with_other_founders_and_the_id_of_a_member_is_dialled_while_that_member_
     };
     let mut cluster = three();
     cluster.stop(3);
-    assert!(!greet(&mut cluster, 1, &[8]), "it has the ID of this node");
-    assert!(!greet(&mut cluster, 2, &[8]), "the member is connected");
-    assert!(!greet(&mut cluster, 3, &[1, 2, 3]), "it has the same founders");
-    assert!(greet(&mut cluster, 3, &[8]));
+    assert!(!send_greeting(&mut cluster, 1, &[8]), "it has the ID of this node");
+    assert!(!send_greeting(&mut cluster, 2, &[8]), "the member is connected");
+    assert!(!send_greeting(&mut cluster, 3, &[1, 2, 3]), "it has the same founders");
+    assert!(send_greeting(&mut cluster, 3, &[8]));
     start(&mut cluster, 3);
     cluster.pass(SECOND * 31);
-    assert!(!greet(&mut cluster, 3, &[8]), "the member has returned");
+    assert!(!send_greeting(&mut cluster, 3, &[8]), "the member has returned");
 }

@@ -48,39 +48,39 @@ use crate::node::{Event, Notice, Rejection};
 use crate::raft::{self, Body, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
-const TRIAL_FACTOR: u32 = 4;
+const OBSERVATION_FACTOR: u32 = 4;
 /// Time for which a notice about two clusters counts. Its sender repeats it within half of that.
-const MEMORY: Duration = Duration::from_secs(10);
+const NOTICE_TTL: Duration = Duration::from_secs(10);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
-const EQUAL_TIMES: Duration = Duration::from_secs(1);
+const AGE_TOLERANCE: Duration = Duration::from_secs(1);
 /// Maximum number of nodes of other clusters that are remembered. Further ones are ignored.
 const NODES_MAX: usize = 64;
 
 /// Nodes of other clusters that this node has met.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct OtherClusters {
-    met: SortedMap<NodeId, ForeignNode>,
+    foreign_nodes: SortedMap<NodeId, ForeignNode>,
     /// Leaders that this node has heard within the last election timeout, and does not know.
-    unknown_leaders: SortedMap<NodeId, Trial>,
+    unknown_leaders: SortedMap<NodeId, Observation>,
     /// Node of an older cluster with other founders, as this node's leader has reported it, and the time until which that counts.
     reported: Option<(NodeId, Instant)>,
     /// Earliest time at which this leader repeats such a report.
-    reports_at: Instant,
+    next_report_at: Instant,
 }
 
 /// The messages of an unknown leader.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Trial {
+struct Observation {
     /// Time from which its next message leads to a verdict, or to a repetition of the verdict.
     ends_at: Instant,
     /// Time of its last message.
-    heard: Instant,
+    last_message_at: Instant,
 }
 
-impl Trial {
+impl Observation {
     /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
     fn is_running(&self, cx: &Context) -> bool {
-        cx.now < self.heard + cx.election_timeout()
+        cx.now < self.last_message_at + cx.election_timeout()
     }
 }
 
@@ -123,7 +123,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
         | PeerMessage::Unreached(_)
         | PeerMessage::Sighting(_)
         | PeerMessage::Superseded(_)
-        | PeerMessage::ProbeAnswer { .. } => true,
+        | PeerMessage::ProbeResponse { .. } => true,
         PeerMessage::Formation(_)
         | PeerMessage::Announce { .. }
         | PeerMessage::Notice { .. }
@@ -141,8 +141,8 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
 }
 
 impl OtherClusters {
-    fn has_met(&self, node: NodeId, now: Instant) -> bool {
-        match self.met.get(&node) {
+    fn is_foreign(&self, node: NodeId, now: Instant) -> bool {
+        match self.foreign_nodes.get(&node) {
             Some(ForeignNode::OtherFounders(..) | ForeignNode::Older) => true,
             Some(ForeignNode::Younger { until }) => now < *until,
             Some(ForeignNode::Joining(_) | ForeignNode::Uncompared(_)) | None => false,
@@ -150,12 +150,12 @@ impl OtherClusters {
     }
 
     fn is_of_older_cluster(&self, node: NodeId) -> bool {
-        matches!(self.met.get(&node), Some(ForeignNode::Older))
+        matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Older))
     }
 
     /// Returns whether a node is known to be of another cluster, by more than its own notice.
     fn is_proved_foreign(&self, node: NodeId) -> bool {
-        matches!(self.met.get(&node), Some(ForeignNode::OtherFounders(..) | ForeignNode::Older))
+        matches!(self.foreign_nodes.get(&node), Some(ForeignNode::OtherFounders(..) | ForeignNode::Older))
     }
 
     /// Compares the founding nodes of a peer's cluster with those of this one.
@@ -163,34 +163,34 @@ impl OtherClusters {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        standing: &FormationState,
+        formation_state: &FormationState,
     ) {
         let Some(ours) = cx.formation.standing().cluster() else {
-            match standing.cluster() {
-                Some(theirs) => self.note_stranger(cx, from, ForeignNode::Uncompared(theirs.clone())),
-                None => _ = self.met.remove(&from),
+            match formation_state.cluster() {
+                Some(theirs) => self.record_foreign_node(cx, from, ForeignNode::Uncompared(theirs.clone())),
+                None => _ = self.foreign_nodes.remove(&from),
             }
             return;
         };
-        if let FormationState::Joining { cluster, token, .. } = standing
+        if let FormationState::Joining { cluster, token, .. } = formation_state
             && cluster != ours
             && !self.is_of_older_cluster(from)
         {
-            return self.note_stranger(cx, from, ForeignNode::Joining(*token));
+            return self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
         }
-        match standing.cluster() {
+        match formation_state.cluster() {
             Some(theirs) if theirs != ours => {
                 if !self.is_proved_foreign(from) {
-                    self.note_stranger(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
+                    self.record_foreign_node(cx, from, ForeignNode::OtherFounders(theirs.clone(), None));
                 }
-                tell_time(cx, from);
+                send_cluster_age(cx, from);
                 self.report_tie(cx, from);
                 report_to_leader(cx, from);
             }
             // The rest of the older cluster may still run although this node of it was reset.
             _ if self.is_of_older_cluster(from) => {}
-            Some(_) if matches!(self.met.get(&from), Some(ForeignNode::Younger { .. })) => {}
-            Some(_) | None => _ = self.met.remove(&from),
+            Some(_) if matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Younger { .. })) => {}
+            Some(_) | None => _ = self.foreign_nodes.remove(&from),
         }
     }
 
@@ -201,7 +201,7 @@ impl OtherClusters {
         node: NodeId,
         token: Token,
     ) -> Result<(), Refusal> {
-        if matches!(self.met.get(&node), Some(ForeignNode::Joining(disk)) if *disk == token) {
+        if matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Joining(disk)) if *disk == token) {
             let reason = "this node has begun to join another cluster of the same name: correct its peers, and join with a new directory and ID";
             return Err(Refusal::NotTakenIn { peer: cx.config.id, reason: reason.to_owned() });
         }
@@ -216,7 +216,7 @@ impl OtherClusters {
         message: &PeerMessage,
     ) -> bool {
         if let FormationState::Joining { cluster, .. } = cx.formation.standing()
-            && matches!(self.met.get(&from), Some(ForeignNode::Uncompared(theirs)) if theirs != cluster)
+            && matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Uncompared(theirs)) if theirs != cluster)
         {
             let is_admission = matches!(message, PeerMessage::Notice { notice: Notice::Noted { .. }, .. });
             return is_admission || is_between_members(message);
@@ -229,7 +229,7 @@ impl OtherClusters {
             self.is_unknown_to_all(cx, from, message);
             return true;
         }
-        self.has_met(from, cx.now) || self.is_unknown_to_all(cx, from, message)
+        self.is_foreign(from, cx.now) || self.is_unknown_to_all(cx, from, message)
     }
 
     /// Checks whether the sender acts as a member of this cluster but has never been one.
@@ -245,25 +245,28 @@ impl OtherClusters {
         let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
         let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
         if knows_all && is_leader && message.to == own && raft::is_well_formed(message) {
-            self.try_unknown_leader(cx, from);
+            self.observe_unknown_leader(cx, from);
         }
         knows_all
     }
 
-    fn try_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
-        self.unknown_leaders.retain(|_, trial| trial.is_running(cx));
+    fn observe_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
+        self.unknown_leaders.retain(|_, observation| observation.is_running(cx));
         if self.unknown_leaders.len() >= NODES_MAX && !self.unknown_leaders.contains_key(&from) {
             return;
         }
-        let new = Trial { ends_at: cx.now + cx.election_timeout() * TRIAL_FACTOR, heard: cx.now };
-        let trial = self.unknown_leaders.entry(from).or_insert(new);
-        trial.heard = cx.now;
+        let new = Observation {
+            ends_at: cx.now + cx.election_timeout() * OBSERVATION_FACTOR,
+            last_message_at: cx.now,
+        };
+        let observation = self.unknown_leaders.entry(from).or_insert(new);
+        observation.last_message_at = cx.now;
         if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
             // The rest of the log may add the sender as a member.
-            *trial = new;
-        } else if trial.ends_at <= cx.now {
-            trial.ends_at = cx.now + MEMORY / 2;
-            self.note_stranger(cx, from, ForeignNode::Older);
+            *observation = new;
+        } else if observation.ends_at <= cx.now {
+            observation.ends_at = cx.now + NOTICE_TTL / 2;
+            self.record_foreign_node(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
         }
     }
@@ -274,7 +277,7 @@ impl OtherClusters {
     pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
         let Some(raft) = cx.raft.as_ref().filter(|raft| !raft.membership().has_known(from)) else { return };
         if raft.has_committed_in_its_term() {
-            self.note_stranger(cx, from, ForeignNode::Older);
+            self.record_foreign_node(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
         } else {
             report_to_leader(cx, from);
@@ -282,7 +285,7 @@ impl OtherClusters {
     }
 
     /// Handles the verdict of this node's leader. A follower acknowledges records itself, and may become the leader.
-    pub(in crate::node) fn hear_verdict(
+    pub(in crate::node) fn handle_verdict(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -293,34 +296,38 @@ impl OtherClusters {
             return;
         }
         if !is_final {
-            self.reported = Some((older, cx.now + MEMORY));
+            self.reported = Some((older, cx.now + NOTICE_TTL));
         } else if cx.membership().is_some_and(|members| !members.has_known(older)) {
-            self.note_stranger(cx, older, ForeignNode::Older);
+            self.record_foreign_node(cx, older, ForeignNode::Older);
         }
     }
 
     /// Returns a node of a cluster with other founders that is older. Only a leader can compare the ages.
     fn older_of_other_founders(&self, cx: &Context) -> Option<NodeId> {
-        let has_other_founders = |stranger: &ForeignNode| matches!(stranger, ForeignNode::OtherFounders(..));
-        let mut met = self.met.iter().filter(|(_, stranger)| has_other_founders(stranger));
-        met.find(|(_, stranger)| is_older(cx, stranger) == Some(true)).map(|(node, _)| *node)
+        let has_other_founders =
+            |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherFounders(..));
+        let mut foreign_nodes =
+            self.foreign_nodes.iter().filter(|(_, foreign_node)| has_other_founders(foreign_node));
+        foreign_nodes
+            .find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true))
+            .map(|(node, _)| *node)
     }
 
     /// Handles the notice of a leader that this member belongs to another cluster.
     ///
     /// That leader knows better than this node: it has committed an entry in its term.
-    pub(in crate::node) fn note_refused_member(&mut self, cx: &mut Context, from: NodeId) {
+    pub(in crate::node) fn on_refused_by_leader(&mut self, cx: &mut Context, from: NodeId) {
         if cx.formation.standing().cluster().is_some() && !self.is_proved_foreign(from) {
-            self.note_stranger(cx, from, ForeignNode::Younger { until: cx.now + MEMORY });
+            self.record_foreign_node(cx, from, ForeignNode::Younger { until: cx.now + NOTICE_TTL });
         }
     }
 
-    fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: ForeignNode) {
-        if self.met.len() >= NODES_MAX && !self.met.contains_key(&from) {
+    fn record_foreign_node(&mut self, cx: &mut Context, from: NodeId, foreign_node: ForeignNode) {
+        if self.foreign_nodes.len() >= NODES_MAX && !self.foreign_nodes.contains_key(&from) {
             return;
         }
         let before = self.two_clusters(cx);
-        self.met.insert(from, stranger);
+        self.foreign_nodes.insert(from, foreign_node);
         let after = self.two_clusters(cx);
         if let Some(refusal) = after.filter(|refusal| Some(refusal) != before.as_ref()) {
             cx.event(Event::FormationRefused(refusal));
@@ -328,27 +335,27 @@ impl OtherClusters {
     }
 
     /// Records for how long another cluster has had a leader, as reported by that leader.
-    pub(in crate::node) fn hear_time(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+    pub(in crate::node) fn handle_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
         let had_won_tie = self.wins_tie(cx, from);
-        self.note_time(cx, from, time);
+        self.record_cluster_age(cx, from, time);
         if had_won_tie && !self.wins_tie(cx, from) {
             // This withdraws the report. Otherwise both clusters could yield.
-            tell_time(cx, from);
+            send_cluster_age(cx, from);
         }
         self.report_tie(cx, from);
     }
 
     /// Handles the report of another leader that the ages count as equal. A follower does not know its cluster's age.
-    pub(in crate::node) fn hear_tie(&mut self, cx: &mut Context, from: NodeId) {
+    pub(in crate::node) fn handle_equal_ages(&mut self, cx: &mut Context, from: NodeId) {
         if cx.leads() {
-            self.note_time(cx, from, cx.cluster_time());
+            self.record_cluster_age(cx, from, cx.cluster_time());
         }
     }
 
-    fn note_time(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
-        if let Some(ForeignNode::OtherFounders(founders, _)) = self.met.get(&from) {
-            let stranger = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
-            self.note_stranger(cx, from, stranger);
+    fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+        if let Some(ForeignNode::OtherFounders(founders, _)) = self.foreign_nodes.get(&from) {
+            let foreign_node = ForeignNode::OtherFounders(founders.clone(), Some((time, cx.now)));
+            self.record_foreign_node(cx, from, foreign_node);
         }
     }
 
@@ -362,26 +369,27 @@ impl OtherClusters {
     }
 
     fn wins_tie(&self, cx: &Context, against: NodeId) -> bool {
-        let Some(stranger @ ForeignNode::OtherFounders(_, Some((time, heard)))) = self.met.get(&against)
+        let Some(foreign_node @ ForeignNode::OtherFounders(_, Some((time, reported_at)))) =
+            self.foreign_nodes.get(&against)
         else {
             return false;
         };
-        let theirs = time.after(cx.now.saturating_since(*heard));
-        is_tie(theirs, cx.cluster_time()) && is_older(cx, stranger) == Some(false)
+        let theirs = time.after(cx.now.saturating_since(*reported_at));
+        is_tie(theirs, cx.cluster_time()) && is_older(cx, foreign_node) == Some(false)
     }
 
     /// Returns the message for operators about another cluster, if there is one.
     pub(in crate::node) fn two_clusters(&self, cx: &Context) -> Option<Refusal> {
         let ours = cx.formation.standing().cluster()?;
-        let met = self.met.iter().filter(|(node, _)| self.has_met(**node, cx.now));
-        let all = met.map(|(peer, stranger)| {
-            let theirs = match stranger {
+        let foreign_nodes = self.foreign_nodes.iter().filter(|(node, _)| self.is_foreign(**node, cx.now));
+        let all = foreign_nodes.map(|(peer, foreign_node)| {
+            let theirs = match foreign_node {
                 ForeignNode::OtherFounders(founders, _) | ForeignNode::Uncompared(founders) => {
                     founders.clone()
                 }
                 ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => ours.clone(),
             };
-            let is_older = is_older(cx, stranger);
+            let is_older = is_older(cx, foreign_node);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
         });
         // If there are several, report the older one.
@@ -389,34 +397,37 @@ impl OtherClusters {
     }
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one, or has a leader on trial.
-    pub(in crate::node) fn check_gives_way(&self, cx: &Context) -> Result<(), Rejection> {
-        let met = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true));
+    pub(in crate::node) fn check_accepts_writes(&self, cx: &Context) -> Result<(), Rejection> {
+        let foreign_nodes =
+            self.foreign_nodes.iter().find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true));
         let reported = self.reported.filter(|(_, until)| cx.now < *until);
-        if let Some(member) = met.map(|(node, _)| *node).or(reported.map(|(node, _)| node)) {
+        if let Some(member) = foreign_nodes.map(|(node, _)| *node).or(reported.map(|(node, _)| node)) {
             return Err(Rejection::YoungerCluster { member });
         }
-        let is_on_trial = cx.leads() && self.unknown_leaders.values().any(|trial| trial.is_running(cx));
-        if is_on_trial { Err(Rejection::Busy) } else { Ok(()) }
+        let is_observing =
+            cx.leads() && self.unknown_leaders.values().any(|observation| observation.is_running(cx));
+        if is_observing { Err(Rejection::Busy) } else { Ok(()) }
     }
 }
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.older_of_other_founders(cx).map(|_| self.reports_at.max(cx.now))
+        self.older_of_other_founders(cx).map(|_| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.reports_at <= cx.now) {
-            self.reports_at = cx.now + cx.election_timeout().min(MEMORY / 2);
-            tell_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
+        if let Some(node) = self.older_of_other_founders(cx).filter(|_| self.next_report_at <= cx.now) {
+            self.next_report_at = cx.now + cx.election_timeout().min(NOTICE_TTL / 2);
+            send_to_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
 
     /// Compares the founders that nodes have named so far, because they do not greet this node again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let ours = cx.formation.standing().cluster();
-        self.met.retain(|_, node| !matches!(node, ForeignNode::Uncompared(theirs) if Some(&*theirs) == ours));
-        for node in self.met.values_mut() {
+        self.foreign_nodes
+            .retain(|_, node| !matches!(node, ForeignNode::Uncompared(theirs) if Some(&*theirs) == ours));
+        for node in self.foreign_nodes.values_mut() {
             if let ForeignNode::Uncompared(theirs) = node {
                 *node = ForeignNode::OtherFounders(theirs.clone(), None);
             }
@@ -427,20 +438,21 @@ impl Part for OtherClusters {
     fn handle_membership(&mut self, cx: &mut Context) {
         let Some(members) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !members.has_known(*node));
-        self.met
-            .retain(|node, stranger| !(members.has_known(*node) && matches!(stranger, ForeignNode::Older)));
+        self.foreign_nodes.retain(|node, foreign_node| {
+            !(members.has_known(*node) && matches!(foreign_node, ForeignNode::Older))
+        });
     }
 
     /// Repeats the exchange with other clusters after a change of leader.
     ///
     /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        for trial in self.unknown_leaders.values_mut() {
-            trial.ends_at = cx.now + cx.election_timeout() * TRIAL_FACTOR;
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
+        for observation in self.unknown_leaders.values_mut() {
+            observation.ends_at = cx.now + cx.election_timeout() * OBSERVATION_FACTOR;
         }
-        let met: Vec<NodeId> = self.met.keys().copied().collect();
-        for node in met {
-            tell_time(cx, node);
+        let foreign_nodes: Vec<NodeId> = self.foreign_nodes.keys().copied().collect();
+        for node in foreign_nodes {
+            send_cluster_age(cx, node);
             self.report_tie(cx, node);
             report_to_leader(cx, node);
         }
@@ -454,10 +466,10 @@ fn announce_verdict(cx: &mut Context, older: NodeId) {
     let reason = "this node leads another cluster of the same name".to_owned();
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
     cx.send_to(older, PeerMessage::Notice { to: older, token: None, notice });
-    tell_members(cx, &PeerMessage::OlderCluster { node: older, is_final: true });
+    send_to_members(cx, &PeerMessage::OlderCluster { node: older, is_final: true });
 }
 
-fn tell_members(cx: &mut Context, verdict: &PeerMessage) {
+fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {
     let members = cx.membership().into_iter().flat_map(raft::Membership::members);
     for member in members.filter(|member| *member != cx.config.id).collect::<Vec<NodeId>>() {
         cx.send_to(member, verdict.clone());
@@ -467,41 +479,44 @@ fn tell_members(cx: &mut Context, verdict: &PeerMessage) {
 /// Sends the address of a node of another cluster to the leader.
 ///
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
-fn report_to_leader(cx: &mut Context, stranger: NodeId) {
-    let address = cx.links.leading_to(stranger).next().cloned();
+fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
+    let address = cx.links.leading_to(foreign_node).next().cloned();
     if let (Some(to), Some(address)) = (cx.leader(), address)
         && to != cx.config.id
     {
-        cx.tell_address(to, stranger, address);
+        cx.send_address(to, foreign_node, address);
     }
 }
 
 /// Sends a node the time for which this cluster has had a leader.
-fn tell_time(cx: &mut Context, to: NodeId) {
-    if let (true, Some(standing)) = (cx.leads(), cx.standing()) {
-        let applied = Position { index: cx.applied, term: standing.term };
-        cx.send_to(to, PeerMessage::ClusterAge { time: cx.cluster_time(), listing: cx.listing(), applied });
+fn send_cluster_age(cx: &mut Context, to: NodeId) {
+    if let (true, Some(soft_state)) = (cx.leads(), cx.soft_state()) {
+        let applied = Position { index: cx.applied, term: soft_state.term };
+        cx.send_to(
+            to,
+            PeerMessage::ClusterAge { time: cx.cluster_time(), listing: cx.own_member_record(), applied },
+        );
     }
 }
 
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
-fn is_older(cx: &Context, stranger: &ForeignNode) -> Option<bool> {
-    match stranger {
+fn is_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
+    match foreign_node {
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherFounders(founders, time) => {
-            let (time, heard) = (*time).filter(|_| cx.leads())?;
-            let theirs = time.after(cx.now.saturating_since(heard));
+            let (time, reported_at) = (*time).filter(|_| cx.leads())?;
+            let theirs = time.after(cx.now.saturating_since(reported_at));
             let ours = cx.cluster_time();
-            let ours_founders = cx.formation.standing().cluster()?;
-            Some(if is_tie(theirs, ours) { founders < ours_founders } else { theirs > ours })
+            let our_founders = cx.formation.standing().cluster()?;
+            Some(if is_tie(theirs, ours) { founders < our_founders } else { theirs > ours })
         }
     }
 }
 
 fn is_tie(theirs: ClusterTime, ours: ClusterTime) -> bool {
-    theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES)
+    theirs <= ours.after(AGE_TOLERANCE) && ours <= theirs.after(AGE_TOLERANCE)
 }
 
 #[cfg(test)]

@@ -198,8 +198,11 @@ fn leader_that_wins_only_by_its_founders_reports_the_tie() {
     // The last answer withdraws the report.
     for (older_by, answers) in [(1010, false), (0, true), (990, true), (1010, true), (1010, false)] {
         let time = node.core.cx.cluster_time().after(Duration::from_millis(older_by));
-        let age =
-            PeerMessage::ClusterAge { time, listing: node.core.cx.listing(), applied: Position::default() };
+        let age = PeerMessage::ClusterAge {
+            time,
+            listing: node.core.cx.own_member_record(),
+            applied: Position::default(),
+        };
         let outputs = says(&mut node, 9, encoded(9, age));
         let is_answer =
             |output: &Output| matches!(output, Output::Send { to: Peer::Node(to), .. } if *to == id(9));
@@ -213,7 +216,7 @@ fn older_cluster_yields_to_lower_founders_that_report_a_tie() {
     pass(&mut node, 2000);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, time(9, Duration::ZERO));
-    assert_eq!(node.core.state.other_clusters.check_gives_way(&node.core.cx), Ok(()));
+    assert_eq!(node.core.state.other_clusters.check_accepts_writes(&node.core.cx), Ok(()));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::YoungerCluster { member: id(9) }))]);
 }
@@ -223,7 +226,10 @@ fn follower_ignores_the_report_of_a_tie() {
     let mut node = start(formed(), Instant::ORIGIN);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
-    assert_matches!(node.core.state.other_clusters.met[&id(9)], ForeignNode::OtherFounders(_, None));
+    assert_matches!(
+        node.core.state.other_clusters.foreign_nodes[&id(9)],
+        ForeignNode::OtherFounders(_, None)
+    );
 }
 
 #[test]
@@ -232,12 +238,12 @@ fn followers_of_a_younger_cluster_with_other_founders_reject_records() {
     let leader = cluster.leader();
     let hear_stranger = |cluster: &mut Cluster<KeyValue>, message| {
         cluster.input(leader, Input::Message { from: id(9), message });
-        cluster.pass(MEMORY * 3);
+        cluster.pass(NOTICE_TTL * 3);
     };
     let rejecting = |cluster: &mut Cluster<KeyValue>| {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let produce =
-            Produce { acks: Acks::All, timeout: MEMORY, count: 1, stamp: None, records: "x".into() };
+            Produce { acks: Acks::All, timeout: NOTICE_TTL, count: 1, stamp: None, records: "x".into() };
         let request = Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) };
         let yields = Reply::Rejected(Rejection::YoungerCluster { member: id(9) });
         (1..=3).filter(|node| cluster.ask(*node, Caller::Client, request.clone()) == yields).count()
@@ -333,14 +339,14 @@ fn joining_node_ignores_a_leader_with_other_founders() {
         let notice = Notice::Noted { begins: Some(index) };
         says(&mut node, from, encoded(from, PeerMessage::Notice { to: id(1), token: None, notice }));
     }
-    assert!(node.core.state.join.is_host(id(8), index));
+    assert!(node.core.state.join.is_snapshot_source(id(8), index));
 }
 
 #[test]
 fn start_of_raft_keeps_what_is_known_of_a_node_that_joins_another_cluster() {
     let mut cx = leader().core.cx;
     let mut others = OtherClusters::default();
-    others.met.insert(id(9), ForeignNode::Joining(Token::new(5)));
+    others.foreign_nodes.insert(id(9), ForeignNode::Joining(Token::new(5)));
     others.handle_raft_started(&mut cx);
     assert!(others.check_joining(&cx, id(9), Token::new(5)).is_err());
 }

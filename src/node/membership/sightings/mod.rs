@@ -29,8 +29,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use self::verdict::{Evidence, Identity, Verdict, judge};
-use super::lineage::{MEMORY, NODES_MAX, greet};
+use self::verdict::{Evidence, IdStatus, Verdict, classify};
+use super::lineage::{FOREIGN_TTL, NODES_MAX, send_greeting};
 use crate::base::features::COPIES_RECORDED;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
@@ -45,9 +45,9 @@ use crate::raft::{self, Entry};
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Consecutive reviews in which a place must be taken. They outlast the time in which members connect to a node that starts.
 /// A process that was paused has observed nothing meanwhile, so it counts reviews and not seconds.
-const PATIENCE_REVIEWS: u32 = 8;
+const HALT_AFTER_REVIEWS: u32 = 8;
 /// Time for which the report of a taken place counts. Its sender repeats it with each review.
-const REPORT_TIME: Duration = REVIEW_INTERVAL.saturating_mul(3);
+const REPORT_TTL: Duration = REVIEW_INTERVAL.saturating_mul(3);
 
 /// What this node knows about later generations of its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -56,7 +56,7 @@ pub(in crate::node) struct Sightings {
     running: SortedMap<Generation, Watch>,
     /// The members that have run beside each generation, whether the log has them or not.
     coexistence: Coexistence,
-    reviews_at: Instant,
+    next_review_at: Instant,
     /// Whether a place was taken at the last look.
     expects_halt: bool,
 }
@@ -111,14 +111,14 @@ impl Sightings {
     }
 
     /// Notes the greeting of a node of a later generation.
-    pub(in crate::node) fn note_claim(
+    pub(in crate::node) fn record_claim(
         &mut self,
         cx: &mut Context,
         from: NodeId,
         greeting: &Greeting,
         answered_at: Option<PeerName>,
     ) {
-        let until = cx.now + MEMORY;
+        let until = cx.now + FOREIGN_TTL;
         let Some(watch) = self.watch(cx, greeting.lineage.generation()) else { return };
         if watch.claims.len() < NODES_MAX || watch.claims.contains_key(&from) {
             let new = || Claim { until, origin: greeting.origin, addresses: BTreeSet::new() };
@@ -126,42 +126,42 @@ impl Sightings {
             claim.until = until;
             claim.addresses.extend(answered_at);
         }
-        self.look(cx);
+        self.update_expects_halt(cx);
     }
 
     /// Notes that a node has answered with the lineage of this one.
-    pub(in crate::node) fn note_running(&mut self, cx: &Context, node: NodeId) {
+    pub(in crate::node) fn record_running(&mut self, cx: &Context, node: NodeId) {
         if cx.is_member(node) {
             for (generation, _) in self.running.iter().filter(|(_, watch)| cx.now < watch.until) {
                 self.coexistence.note(*generation, [node]);
             }
-            self.look(cx);
+            self.update_expects_halt(cx);
         }
     }
 
     /// Handles what another member knows, and responds if this node knows more.
     pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
-        let Sighting { generation, beside, displaced } = report;
+        let Sighting { generation, beside: coexisting, displaced } = report;
         let Some(watch) = self.watch(cx, generation) else { return };
-        watch.reported = displaced.map(|member| (member, cx.now + REPORT_TIME)).or(watch.reported);
+        watch.reported = displaced.map(|member| (member, cx.now + REPORT_TTL)).or(watch.reported);
         // The sender may have missed the removal.
         let departed = displaced.filter(|member| has_left(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
-        self.coexistence.note(generation, beside.iter().copied().chain(departed).filter(is_known));
-        let known = self.beside(cx, generation);
-        if !known.is_subset(&beside) && cx.can_send() {
-            send(cx, from, Sighting { generation, beside: &known | &beside, displaced: None });
+        self.coexistence.note(generation, coexisting.iter().copied().chain(departed).filter(is_known));
+        let known = self.coexisting_members(cx, generation);
+        if !known.is_subset(&coexisting) && cx.can_send() {
+            send(cx, from, Sighting { generation, beside: &known | &coexisting, displaced: None });
         }
-        self.look(cx);
+        self.update_expects_halt(cx);
     }
 
     /// Notes that another member has halted for a lineage.
-    pub(in crate::node) fn note_halt(&mut self, cx: &mut Context, from: NodeId, by: Lineage) {
+    pub(in crate::node) fn on_peer_halted(&mut self, cx: &mut Context, from: NodeId, by: Lineage) {
         if cx.lineage().is_some_and(|own| by.continues(&own))
             && let Some(watch) = self.watch(cx, by.generation())
         {
             watch.halted = Some(from);
-            self.look(cx);
+            self.update_expects_halt(cx);
         }
     }
 
@@ -173,8 +173,8 @@ impl Sightings {
             watch.claims.retain(|_, claim| cx.now < claim.until);
             cx.now < watch.until
         });
-        self.look(cx);
-        self.reviews_at = cx.now + REVIEW_INTERVAL;
+        self.update_expects_halt(cx);
+        self.next_review_at = cx.now + REVIEW_INTERVAL;
         if !cx.can_send() {
             return None;
         }
@@ -184,10 +184,11 @@ impl Sightings {
             let is_in_doubt = self.is_in_doubt(cx, generation);
             let counts = suspicion.is_some() || self.is_reported(cx, generation);
             self.share(cx, generation, suspicion.and_then(|it| it.displaced));
-            self.greet_unproven(cx, generation);
+            self.probe_unproven_members(cx, generation);
             let watch = self.running.get_mut(&generation)?;
             watch.reviews = if is_in_doubt { watch.reviews.saturating_add(counts.into()) } else { 0 };
-            if let Some(Suspicion { witness, .. }) = suspicion.filter(|_| watch.reviews >= PATIENCE_REVIEWS) {
+            if let Some(Suspicion { witness, .. }) = suspicion.filter(|_| watch.reviews >= HALT_AFTER_REVIEWS)
+            {
                 return Some(Superseded { by: Lineage::new(cx.lineage()?.cluster(), generation), witness });
             }
         }
@@ -202,21 +203,21 @@ impl Sightings {
                 return None;
             }
             if self.running.is_empty() {
-                self.reviews_at = cx.now + REVIEW_INTERVAL;
+                self.next_review_at = cx.now + REVIEW_INTERVAL;
             }
             self.coexistence.note(generation, [cx.config.id]);
-            self.greet_unproven(cx, generation);
+            self.probe_unproven_members(cx, generation);
         }
         let watch = self.running.entry(generation).or_default();
-        watch.until = cx.now + MEMORY;
+        watch.until = cx.now + FOREIGN_TTL;
         Some(watch)
     }
 
     /// Finds out whether a place seems taken. If that is news, the other members learn of it at once.
-    fn look(&mut self, cx: &Context) {
+    fn update_expects_halt(&mut self, cx: &Context) {
         let expects_halt = self.running.keys().any(|generation| self.is_in_doubt(cx, *generation));
         if expects_halt && !self.expects_halt {
-            self.reviews_at = cx.now;
+            self.next_review_at = cx.now;
         }
         self.expects_halt = expects_halt;
     }
@@ -230,15 +231,16 @@ impl Sightings {
     fn displacement(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         self.verdicts(cx, generation).into_iter().find_map(|(witness, verdict)| match verdict {
             Verdict::Displaces(member) => Some(Suspicion { witness, displaced: Some(member) }),
-            Verdict::Copy | Verdict::Stranger => None,
+            Verdict::Copy | Verdict::Unrelated => None,
         })
     }
 
     /// Checks whether another member finds a place taken, and this node has no objection.
     fn is_reported(&self, cx: &Context, generation: Generation) -> bool {
         let reported = self.running.get(&generation).and_then(|watch| watch.reported);
-        reported
-            .is_some_and(|(member, until)| cx.now < until && !self.beside(cx, generation).contains(&member))
+        reported.is_some_and(|(member, until)| {
+            cx.now < until && !self.coexisting_members(cx, generation).contains(&member)
+        })
     }
 
     /// Returns the halt of another member, unless this node has an objection.
@@ -247,69 +249,70 @@ impl Sightings {
         let suspicion =
             Suspicion { witness: watch.halted?, displaced: watch.reported.map(|(member, _)| member) };
         let is_refuted = match suspicion.displaced {
-            Some(member) => self.beside(cx, generation).contains(&member),
+            Some(member) => self.coexisting_members(cx, generation).contains(&member),
             None => self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::Copy),
         };
         (!is_refuted).then_some(suspicion)
     }
 
     fn verdicts(&self, cx: &Context, generation: Generation) -> Vec<(NodeId, Verdict)> {
-        let beside = self.beside(cx, generation);
+        let coexisting = self.coexisting_members(cx, generation);
         let claims = self.running.get(&generation).into_iter().flat_map(|watch| watch.claims.iter());
-        claims.map(|(node, claim)| (*node, judge(claim.evidence(cx, *node), &beside))).collect()
+        claims.map(|(node, claim)| (*node, classify(claim.evidence(cx, *node), &coexisting))).collect()
     }
 
-    fn beside(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
+    fn coexisting_members(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
         self.coexistence.beside(generation).chain(cx.cluster_state.coexistence().beside(generation)).collect()
     }
 
     /// Greets the members that are not known to have run beside a generation.
-    fn greet_unproven(&self, cx: &mut Context, generation: Generation) {
-        let beside = self.beside(cx, generation);
-        let unproven = cx.other_members().filter(|member| !beside.contains(member));
+    fn probe_unproven_members(&self, cx: &mut Context, generation: Generation) {
+        let coexisting = self.coexisting_members(cx, generation);
+        let unproven = cx.other_members().filter(|member| !coexisting.contains(member));
         for link in unproven.flat_map(|member| cx.links.reaching(member)).cloned().collect::<Vec<PeerName>>()
         {
-            greet(cx, &link);
+            send_greeting(cx, &link);
         }
     }
 
     /// Asks all members for an objection if a place is taken, and otherwise sees to it that the log has what this node knows.
     fn share(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
-        let beside = self.beside(cx, generation);
+        let coexisting = self.coexisting_members(cx, generation);
         let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
-            && cx.cluster_state.coexistence().beside(generation).count() < beside.len();
+            && cx.cluster_state.coexistence().beside(generation).count() < coexisting.len();
         if displaced.is_some() {
             for member in reached_members(cx) {
-                send(cx, member, Sighting { generation, beside: beside.clone(), displaced });
+                send(cx, member, Sighting { generation, beside: coexisting.clone(), displaced });
             }
         } else if is_unrecorded && cx.leads() {
-            let entry = ControlEntry::RanBeside(generation, beside).seal(cx.cluster_time());
+            let entry = ControlEntry::RanBeside(generation, coexisting).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_unrecorded && let Some(leader) = cx.leader() {
-            send(cx, leader, Sighting { generation, beside, displaced });
+            send(cx, leader, Sighting { generation, beside: coexisting, displaced });
         }
     }
 }
 
 impl Claim {
     fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
-        let identity = if cx.is_name_revoked(node) || has_left(cx, node) {
-            Identity::Disowned
+        let id_status = if cx.is_name_revoked(node) || has_left(cx, node) {
+            IdStatus::RemovedOrRevoked
         } else if is_former(cx, node) || cx.was_ever_member(node) {
-            Identity::Member(node)
+            IdStatus::Member(node)
         } else {
-            Identity::Unknown
+            IdStatus::Unknown
         };
         let is_listed_there = |member: &NodeId| {
-            place_of(cx, *member).is_some_and(|it| self.addresses.contains(it)) && !has_left(cx, *member)
+            known_address_of(cx, *member).is_some_and(|it| self.addresses.contains(it))
+                && !has_left(cx, *member)
         };
-        Evidence { origin: self.origin, identity, listed_there: cx.other_members().find(is_listed_there) }
+        Evidence { origin: self.origin, id_status, listed_there: cx.other_members().find(is_listed_there) }
     }
 }
 
 impl Part for Sightings {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        (!self.running.is_empty()).then_some(self.reviews_at)
+        (!self.running.is_empty()).then_some(self.next_review_at)
     }
 
     /// Does nothing: a review needs the readiness and can halt the node, so the node calls it after all parts have run.
@@ -317,7 +320,7 @@ impl Part for Sightings {
 }
 
 /// Tells the other members that this node halts for a later generation, which they may not reach themselves.
-pub(in crate::node) fn pass_on(cx: &mut Context, by: Lineage) {
+pub(in crate::node) fn announce_superseded(cx: &mut Context, by: Lineage) {
     for member in reached_members(cx) {
         cx.send_to(member, PeerMessage::Superseded(by));
     }
@@ -332,8 +335,8 @@ fn reached_members(cx: &Context) -> Vec<NodeId> {
 }
 
 /// Returns the address at which a member has run. One that was only added has none, and a founder registers before it is listed.
-fn place_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
-    match cx.listed(member) {
+fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
+    match cx.member_record(member) {
         Some(listing) => listing.claimed_by().map(|_| &listing.address),
         None => cx.metadata().node(member).map(|record| &record.address),
     }

@@ -168,7 +168,7 @@ fn greet_as_survivor(cluster: &mut Cluster<KeyValue>, survivor: u64, members: &[
                 founders: None,
                 address: name(99),
                 dialed: name(member),
-                is_answer: false,
+                is_response: false,
                 knows_recipient: false,
             };
             deliver(cluster, survivor, member, PeerMessage::Greeting(Box::new(greeting)));
@@ -270,7 +270,7 @@ fn survivor_that_only_a_follower_sees_blocks_changes_at_once_and_then_halts_all_
         founders: None,
         address: name(99),
         dialed: name(follower),
-        is_answer: false,
+        is_response: false,
         knows_recipient: false,
     };
     deliver(&mut cluster, 1, follower, PeerMessage::Greeting(Box::new(greeting)));

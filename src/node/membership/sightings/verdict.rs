@@ -10,18 +10,18 @@ use crate::cluster_state::lineage::Origin;
 pub(super) struct Evidence {
     /// How that generation began.
     pub(super) origin: Origin,
-    pub(super) identity: Identity,
+    pub(super) id_status: IdStatus,
     /// The member at whose listed address it has answered.
     pub(super) listed_there: Option<NodeId>,
 }
 
 /// What the ID of that node means in this cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Identity {
+pub(super) enum IdStatus {
     /// It is that of a member, or of one that this cluster's own recovery has left behind.
     Member(NodeId),
     /// An operator has removed or revoked it.
-    Disowned,
+    RemovedOrRevoked,
     Unknown,
 }
 
@@ -32,28 +32,28 @@ pub(super) enum Verdict {
     /// It is in the place of a member that has run beside its generation.
     Copy,
     /// It is in no member's place.
-    Stranger,
+    Unrelated,
 }
 
-/// Judges a node of a later generation, beside which the members in `beside` have run.
-pub(super) fn judge(evidence: Evidence, beside: &BTreeSet<NodeId>) -> Verdict {
+/// Judges a node of a later generation, beside which the members in `coexisting` have run.
+pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Verdict {
     // A restored node has the ID of a member, too, but anyone can restore a backup.
-    let recovered = match evidence.identity {
-        Identity::Disowned => return Verdict::Stranger,
-        Identity::Member(member) if evidence.origin == Origin::Recovery => Some(member),
-        Identity::Member(_) | Identity::Unknown => None,
+    let recovered = match evidence.id_status {
+        IdStatus::RemovedOrRevoked => return Verdict::Unrelated,
+        IdStatus::Member(member) if evidence.origin == Origin::Recovery => Some(member),
+        IdStatus::Member(_) | IdStatus::Unknown => None,
     };
     match recovered.or(evidence.listed_there) {
-        Some(member) if beside.contains(&member) => Verdict::Copy,
+        Some(member) if coexisting.contains(&member) => Verdict::Copy,
         Some(member) => Verdict::Displaces(member),
-        None => Verdict::Stranger,
+        None => Verdict::Unrelated,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Identity::{Disowned, Member, Unknown};
-    use super::Verdict::{Copy, Displaces, Stranger};
+    use super::IdStatus::{Member, RemovedOrRevoked, Unknown};
+    use super::Verdict::{Copy, Displaces, Unrelated};
     use super::*;
     use crate::cluster_state::lineage::Origin::{Recovery, Restore};
 
@@ -72,23 +72,23 @@ mod tests {
                 Displaces(lost),
             ),
             ("a new node of the survivor on a lost host", Recovery, Unknown, Some(lost), Displaces(lost)),
-            ("a new node of the survivor elsewhere", Recovery, Unknown, None, Stranger),
+            ("a new node of the survivor elsewhere", Recovery, Unknown, None, Unrelated),
             ("a recovered copy", Recovery, Member(running), None, Copy),
             ("a recovered copy on a lost host", Recovery, Member(running), Some(lost), Copy),
-            ("a recovered node that was removed", Recovery, Disowned, None, Stranger),
+            ("a recovered node that was removed", Recovery, RemovedOrRevoked, None, Unrelated),
             ("a restore in place", Restore, Member(lost), Some(lost), Displaces(lost)),
             ("a restore on another lost host", Restore, Member(running), Some(lost), Displaces(lost)),
             ("a new node of the restore on a lost host", Restore, Unknown, Some(lost), Displaces(lost)),
-            ("a drill with the ID of a lost member", Restore, Member(lost), None, Stranger),
-            ("a drill with the ID of a running member", Restore, Member(running), None, Stranger),
+            ("a drill with the ID of a lost member", Restore, Member(lost), None, Unrelated),
+            ("a drill with the ID of a running member", Restore, Member(running), None, Unrelated),
             ("a drill on a host that was stopped later", Restore, Member(lost), Some(running), Copy),
-            ("a new node of a drill on a retired host", Restore, Unknown, None, Stranger),
+            ("a new node of a drill on a retired host", Restore, Unknown, None, Unrelated),
             ("a new node of a drill on a host that was stopped later", Restore, Unknown, Some(running), Copy),
-            ("a revoked node on a lost host", Restore, Disowned, Some(lost), Stranger),
+            ("a revoked node on a lost host", Restore, RemovedOrRevoked, Some(lost), Unrelated),
         ];
-        for (case, origin, identity, listed_there, verdict) in table {
+        for (case, origin, id_status, listed_there, verdict) in table {
             assert_eq!(
-                judge(Evidence { origin, identity, listed_there }, &[running].into()),
+                classify(Evidence { origin, id_status, listed_there }, &[running].into()),
                 verdict,
                 "{case}"
             );

@@ -28,13 +28,13 @@ use crate::raft::SoftState;
 use crate::swim::State;
 
 /// Maximum number of partition changes that are accepted from one message.
-const HEARD_AT_ONCE: usize = 10_000;
+const ALTERATIONS_MAX: usize = 10_000;
 
 /// Controller, and the time of its next review.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Control {
     controller: Option<Controller>,
-    reviews_at: Option<Instant>,
+    next_review_at: Option<Instant>,
     is_braking: bool,
     /// The search that the driver runs.
     search: Option<JobId>,
@@ -48,30 +48,32 @@ impl Control {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        beat: Heartbeat,
+        heartbeat: Heartbeat,
     ) -> Option<Registration> {
         let metadata = cx.cluster_state.metadata();
-        let new = &beat.registration;
-        if new.node != from || new.rack.as_ref().is_some_and(|rack| rack.len() > RACK_BYTES_MAX) {
+        let registration = &heartbeat.registration;
+        if registration.node != from
+            || registration.rack.as_ref().is_some_and(|rack| rack.len() > RACK_BYTES_MAX)
+        {
             return None;
         }
-        if new.weight > 0
+        if registration.weight > 0
             && let Some(controller) = &mut self.controller
         {
-            controller.hear(cx.now, beat, metadata);
+            controller.hear(cx.now, heartbeat, metadata);
             return None;
         }
-        cx.leads().then_some(beat.registration)
+        cx.leads().then_some(heartbeat.registration)
     }
 
     /// Appends the ISR changes that a leader of partitions proposes.
-    pub(in crate::node) fn take_alterations(
+    pub(in crate::node) fn handle_alterations(
         &self,
         cx: &mut Context,
         from: NodeId,
         mut alterations: Vec<Alteration>,
     ) {
-        alterations.truncate(HEARD_AT_ONCE);
+        alterations.truncate(ALTERATIONS_MAX);
         alterations.retain(|alteration| alteration.leader == from);
         if self.controller.is_some() && !alterations.is_empty() {
             cx.propose_metadata(Command::AlterPartitions(alterations));
@@ -88,7 +90,7 @@ impl Control {
         }
     }
 
-    pub(in crate::node) fn note_factor_change(&mut self, cx: &Context) {
+    pub(in crate::node) fn on_factor_change(&mut self, cx: &Context) {
         if let Some(controller) = &mut self.controller {
             controller.search_soon(cx.now);
         }
@@ -98,7 +100,7 @@ impl Control {
     pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
         match &self.controller {
             Some(controller) => cx.node_reply(&NodeReply::Moves(&controller.list_moves(cx.metadata()))),
-            None => cx.reject(absence(cx)),
+            None => cx.reject(rejection_without_controller(cx)),
         }
     }
 
@@ -110,7 +112,7 @@ impl Control {
                 let explained = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
                 Reply::Explained(Box::new(explained))
             }
-            None => cx.reject(absence(cx)),
+            None => cx.reject(rejection_without_controller(cx)),
         };
         cx.reply(id, reply);
     }
@@ -133,13 +135,13 @@ impl Control {
 
 impl Part for Control {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.reviews_at
+        self.next_review_at
     }
 
     /// Controller -> raft: compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(controller) = &mut self.controller else { return };
-        if self.reviews_at.is_none_or(|at| at > cx.now) {
+        if self.next_review_at.is_none_or(|at| at > cx.now) {
             return;
         }
         controller.keep_waiting(cx.now, cx.applied);
@@ -152,7 +154,7 @@ impl Part for Control {
         controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
-        self.reviews_at = Some(cx.now.next_period(controller.interval()));
+        self.next_review_at = Some(cx.now.next_period(controller.interval()));
         if controller.wants_search() {
             self.search.get_or_insert(JobId::at(cx.now));
         }
@@ -167,7 +169,7 @@ impl Part for Control {
     }
 
     /// Starts the controller when this node becomes the leader, and stops it when another node does.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
         *self = Control::default();
         if let (true, Some(settings)) = (cx.leads(), settings) {
@@ -176,12 +178,12 @@ impl Part for Control {
             if cx.driver.runs_jobs {
                 controller.search_elsewhere();
             }
-            self.reviews_at = Some(cx.now + controller.interval());
+            self.next_review_at = Some(cx.now + controller.interval());
             self.controller = Some(controller);
         }
     }
 
-    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
         let metadata = cx.cluster_state.metadata();
         let Ordered { command, answer, deltas, .. } = ordered;
         if let Some(controller) = &mut self.controller {
@@ -191,7 +193,7 @@ impl Part for Control {
 }
 
 /// Returns why this node has no controller.
-fn absence(cx: &Context) -> Rejection {
+fn rejection_without_controller(cx: &Context) -> Rejection {
     if cx.raft.is_none() {
         Rejection::NotFormed
     } else if cx.config.partitioning.is_none() {
@@ -223,7 +225,7 @@ fn observe(cx: &Context, node: NodeId) -> NodeObservation {
             State::Left => Life::Left,
         },
     });
-    let token = cx.listed(node).and_then(Listing::claimed_by);
+    let token = cx.member_record(node).and_then(Listing::claimed_by);
     NodeObservation { is_member, token, hint }
 }
 

@@ -23,7 +23,7 @@ use crate::raft::SoftState;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct HeartbeatTimer {
     /// Time of the next heartbeat.
-    beats_at: Option<Instant>,
+    next_heartbeat_at: Option<Instant>,
     /// Whether a heartbeat must be sent at once.
     is_urgent: bool,
     is_leaving: bool,
@@ -32,36 +32,36 @@ pub(in crate::node) struct HeartbeatTimer {
 impl HeartbeatTimer {
     /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
     /// the node is about to stop.
-    fn beat_soon(&mut self) {
-        self.is_urgent = self.beats_at.is_some();
+    fn send_soon(&mut self) {
+        self.is_urgent = self.next_heartbeat_at.is_some();
     }
 
     /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
-    pub(in crate::node) fn beat_if_urgent(&mut self, cx: &mut Context) -> Option<Heartbeat> {
+    pub(in crate::node) fn poll_heartbeat(&mut self, cx: &mut Context) -> Option<Heartbeat> {
         if !core::mem::take(&mut self.is_urgent) || cx.is_stalled() {
             return None;
         }
         let leader = cx.leader()?;
         let registration = registration(cx)?;
-        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
+        let heartbeat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
         if leader == cx.config.id {
-            return Some(beat);
+            return Some(heartbeat);
         }
-        cx.send_to(leader, PeerMessage::Beat(Box::new(beat)));
+        cx.send_to(leader, PeerMessage::Beat(Box::new(heartbeat)));
         None
     }
 }
 
 impl Part for HeartbeatTimer {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.beats_at
+        self.next_heartbeat_at
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(partitioning) = &cx.config.partitioning else { return };
         let interval = partitioning.settings.beat_interval;
-        if self.beats_at.is_some_and(|at| at <= cx.now) {
-            self.beats_at = Some(cx.now.next_period(interval));
+        if self.next_heartbeat_at.is_some_and(|at| at <= cx.now) {
+            self.next_heartbeat_at = Some(cx.now.next_period(interval));
             self.is_urgent = true;
         }
     }
@@ -69,18 +69,18 @@ impl Part for HeartbeatTimer {
     /// Starts the heartbeats, and starts them again after the whole state was replaced.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let Some(partitioning) = &cx.config.partitioning else { return };
-        self.beats_at = Some(cx.now + partitioning.settings.beat_interval);
+        self.next_heartbeat_at = Some(cx.now + partitioning.settings.beat_interval);
         self.is_urgent = true;
     }
 
-    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
-        self.beat_soon();
+    fn handle_soft_state_change(&mut self, _: &mut Context, _: SoftState) {
+        self.send_soon();
     }
 
-    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
         let own = cx.config.id;
         if ordered.deltas.iter().any(|delta| *delta == Delta::Node(own) || *delta == Delta::NodeGone(own)) {
-            self.beat_soon();
+            self.send_soon();
         }
     }
 
@@ -91,7 +91,7 @@ impl Part for HeartbeatTimer {
     /// Prepares the node to stop: asks the controller to let other replicas lead its partitions.
     fn handle_leave(&mut self, _: &mut Context) {
         self.is_leaving = true;
-        self.beat_soon();
+        self.send_soon();
     }
 }
 
@@ -101,7 +101,7 @@ fn registration(cx: &Context) -> Option<Registration> {
     let node = cx.config.id;
     Some(Registration {
         node,
-        token: cx.listing().token,
+        token: cx.own_member_record().token,
         boot: cx.boot,
         address: cx.config.address.clone(),
         known: cx.metadata().node(node).map(|record| record.epoch),
@@ -110,7 +110,7 @@ fn registration(cx: &Context) -> Option<Registration> {
         is_durable: true,
         weight: partitioning.weight,
         rack: partitioning.rack.clone(),
-        features: cx.understood(),
+        features: cx.supported_feature_level(),
     })
 }
 

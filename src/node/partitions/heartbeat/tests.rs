@@ -344,7 +344,7 @@ fn leader_with(room: Room) -> Node<KeyValue> {
     for _ in 0..4 {
         node.core
             .cx
-            .note_fitness(id(2), Fitness { obstacle: Some(Unfitness::DiskFull), ..Fitness::default() });
+            .record_fitness(id(2), Fitness { obstacle: Some(Unfitness::DiskFull), ..Fitness::default() });
         pass(&mut node, Duration::from_millis(500));
     }
     node

@@ -51,7 +51,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after all ranges were tried.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Pause after a range that needs no request. It bounds the work of a step.
-const SKIP_PAUSE: Duration = Duration::from_millis(1);
+const SKIP_DELAY: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged ranges. Others are noted when they are found again.
@@ -68,10 +68,10 @@ pub(in crate::node) struct Repair {
     due: Option<Instant>,
     /// Start of the ranges that were not tried in this round.
     cursor: Option<(PartitionId, Offset)>,
-    pause: Duration,
+    backoff: Duration,
     attempt: Option<Attempt>,
     /// Batches that wait until the store has completed its task.
-    copy: Option<(Source, Vec<Batch>)>,
+    fetched: Option<(Source, Vec<Batch>)>,
     running: Option<Running>,
     /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
     task: Option<Upkeep>,
@@ -86,8 +86,8 @@ struct Attempt {
     partition: PartitionId,
     offsets: Range<Offset>,
     /// Node whose answer is awaited, and those that are left, the next one last.
-    asked: Option<NodeId>,
-    left: Vec<NodeId>,
+    awaited: Option<NodeId>,
+    untried: Vec<NodeId>,
 }
 
 /// Origin of fetched batches.
@@ -109,7 +109,7 @@ impl Repair {
     pub(in crate::node) fn start(logs: &Logs<()>, now: Instant) -> Repair {
         let mut scrub = Scrub::start(now);
         if logs.damage().is_some() {
-            scrub.hurry(now);
+            scrub.expedite(now);
         }
         Repair { scrub, ..Repair::default() }
     }
@@ -143,19 +143,19 @@ impl Repair {
     ) {
         self.report(cx, reason);
         if !self.damaged.overlaps(partition, at..at.next()) {
-            self.note_damage(cx, partition, at..at.next());
-            self.scrub.hurry(cx.now);
+            self.record_damage(cx, partition, at..at.next());
+            self.scrub.expedite(cx.now);
         }
     }
 
-    fn note_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+    fn record_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         if self.damaged.len() < DAMAGED_MAX {
             self.damaged.insert(partition, offsets);
         }
         if self.attempt.is_none() {
             self.due = Some(cx.now);
             self.cursor = None;
-            self.pause = Duration::ZERO;
+            self.backoff = Duration::ZERO;
         }
     }
 
@@ -169,7 +169,7 @@ impl Repair {
     /// Starts the task and sends the request that are due.
     pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
         if self.running.is_none() {
-            if let Some((source, batches)) = self.copy.take() {
+            if let Some((source, batches)) = self.fetched.take() {
                 self.task = Some(Upkeep::Repair { partition: source.partition, batches });
                 self.running = Some(Running::Repair(source));
             } else if self.scrub.due.take_if(|due| *due <= cx.now).is_some() {
@@ -178,7 +178,7 @@ impl Repair {
             }
         }
         if let (Some(_), Some(replicas)) = (self.due.take_if(|due| *due <= cx.now), replicas) {
-            self.ask_next(cx, replicas);
+            self.request_next(cx, replicas);
         }
     }
 
@@ -193,16 +193,16 @@ impl Repair {
     }
 
     /// Asks the next node for the present range, or begins with the next range.
-    fn ask_next(&mut self, cx: &mut Context, replicas: &Replicas) {
-        if self.attempt.as_ref().is_none_or(|attempt| attempt.left.is_empty()) {
+    fn request_next(&mut self, cx: &mut Context, replicas: &Replicas) {
+        if self.attempt.as_ref().is_none_or(|attempt| attempt.untried.is_empty()) {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
         let request =
             RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
-        attempt.asked = attempt.left.pop();
+        attempt.awaited = attempt.untried.pop();
         self.due = Some(cx.now + TIMEOUT);
-        match attempt.asked.filter(|node| *node != cx.config.id) {
+        match attempt.awaited.filter(|node| *node != cx.config.id) {
             Some(node) => cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request))),
             None => self.serve(cx, replicas, cx.config.id, request),
         }
@@ -211,12 +211,12 @@ impl Repair {
     /// Chooses the next range. If there is none to ask for, schedules the next call.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
         let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
-            self.pause = BACKOFF.after(self.pause);
-            self.due = (self.damaged.len() > 0).then(|| cx.now + self.pause);
+            self.backoff = BACKOFF.after(self.backoff);
+            self.due = (self.damaged.len() > 0).then(|| cx.now + self.backoff);
             return None;
         };
         self.cursor = Some((partition, offsets.end));
-        self.due = Some(cx.now + SKIP_PAUSE);
+        self.due = Some(cx.now + SKIP_DELAY);
         let Some(replica) = replicas.replica(partition) else {
             if !replicas.has_log(partition) {
                 self.damaged.remove(partition, offsets);
@@ -228,9 +228,9 @@ impl Repair {
         let live = offsets.start.max(log.start)..offsets.end.min(log.end);
         self.damaged.remove(partition, offsets);
         self.damaged.insert(partition, live.clone());
-        let mut left = record.replicas.clone();
-        left.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
-        (!live.is_empty()).then_some(Attempt { partition, offsets: live, asked: None, left })
+        let mut untried = record.replicas.clone();
+        untried.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
+        (!live.is_empty()).then_some(Attempt { partition, offsets: live, awaited: None, untried })
     }
 
     pub(in crate::node) fn handle_message(
@@ -249,8 +249,8 @@ impl Repair {
     /// Reads the records that a node asks for.
     fn serve(&mut self, cx: &mut Context, replicas: &Replicas, to: NodeId, request: RepairRequest) {
         let RepairRequest { partition, offsets: Range { start, end }, .. } = request;
-        let has_it = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
-        if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_it) {
+        let has_record = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
+        if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_record) {
             return self.answer(cx, to, request, Vec::new());
         }
         self.last_read += 1;
@@ -284,8 +284,8 @@ impl Repair {
             return cx.send_to(to, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
         }
         match span(&batches) {
-            Some(readable) => self.close(cx, request.partition, readable),
-            None => self.give_up(cx, to, &request),
+            Some(readable) => self.mark_readable(cx, request.partition, readable),
+            None => self.on_source_failed(cx, to, &request),
         }
     }
 
@@ -309,48 +309,50 @@ impl Repair {
         batches.truncate(batches.iter().take_while(is_usable).count());
         match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
             Some(offsets) => {
-                self.copy = Some((Source { partition, offsets, from }, batches));
+                self.fetched = Some((Source { partition, offsets, from }, batches));
                 self.due = None;
             }
-            None => self.give_up(cx, from, request),
+            None => self.on_source_failed(cx, from, request),
         }
     }
 
     /// Stops waiting for a node that cannot supply the records at an offset.
-    fn give_up(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
+    fn on_source_failed(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
         let wanted = (request.partition, request.offsets.start);
-        let is_awaited = |it: &Attempt| it.asked == Some(node) && (it.partition, it.offsets.start) == wanted;
+        let is_awaited =
+            |it: &Attempt| it.awaited == Some(node) && (it.partition, it.offsets.start) == wanted;
         if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
             self.due = Some(cx.now);
         }
     }
 
     /// Notes that these offsets are readable, and continues after them.
-    fn close(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+    fn mark_readable(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         self.cursor = Some((partition, offsets.end));
         self.attempt = None;
         self.due = Some(cx.now);
-        self.pause = Duration::ZERO;
+        self.backoff = Duration::ZERO;
         self.damaged.remove(partition, offsets);
     }
 
     /// Handles the result of the store's task. Returns whether the store wants a snapshot.
     pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
         match (self.running.take(), result) {
-            (Some(Running::Scrub), UpkeepResult::Scrubbed(found)) => {
-                self.scrub.end_step(cx.now, Some(&found));
-                if let Some((PartitionId { topic, number }, Range { start, end })) = found.damaged.first() {
-                    let what =
+            (Some(Running::Scrub), UpkeepResult::Scrubbed(scrubbed)) => {
+                self.scrub.end_step(cx.now, Some(&scrubbed));
+                if let Some((PartitionId { topic, number }, Range { start, end })) = scrubbed.damaged.first()
+                {
+                    let range =
                         format!("the records from offset {start} of partition {number} of topic {topic}");
                     self.report(
                         cx,
-                        format!("{what} are damaged; the log goes on at offset {end}; check the disk"),
+                        format!("{range} are damaged; the log goes on at offset {end}; check the disk"),
                     );
                 }
-                for (partition, offsets) in found.damaged {
-                    self.note_damage(cx, partition, offsets);
+                for (partition, offsets) in scrubbed.damaged {
+                    self.record_damage(cx, partition, offsets);
                 }
-                return found.wants_snapshot;
+                return scrubbed.wants_snapshot;
             }
             (
                 Some(Running::Scrub),
@@ -359,7 +361,7 @@ impl Repair {
                 self.scrub.end_step(cx.now, None);
             }
             (Some(Running::Repair(Source { partition, offsets, from })), UpkeepResult::Repaired(batches)) => {
-                self.close(cx, partition, offsets.clone());
+                self.mark_readable(cx, partition, offsets.clone());
                 self.repaired = self.repaired.saturating_add(batches);
                 if batches > 0 {
                     cx.event(Event::RecordsRepaired { partition, offsets, from });
@@ -380,7 +382,8 @@ impl Repair {
 
 impl Part for Repair {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let task = self.copy.as_ref().map(|_| cx.now).or(self.scrub.due).filter(|_| self.running.is_none());
+        let task =
+            self.fetched.as_ref().map(|_| cx.now).or(self.scrub.due).filter(|_| self.running.is_none());
         task.into_iter().chain(self.due).min()
     }
 

@@ -53,7 +53,7 @@ impl Rank {
             // A node that has removed itself learns the outcome in this way.
             RemoteRequest::Members => Rank::Removed,
             RemoteRequest::Propose(proposal) => Rank::to_propose(proposal),
-            RemoteRequest::Node(request) => Rank::to_ask(request),
+            RemoteRequest::Node(request) => Rank::to_send_node_request(request),
             RemoteRequest::Query(_)
             | RemoteRequest::QueryStale(_)
             | RemoteRequest::Status
@@ -72,7 +72,7 @@ impl Rank {
         }
     }
 
-    fn to_ask(request: &NodeRequest) -> Rank {
+    fn to_send_node_request(request: &NodeRequest) -> Rank {
         match request {
             // To an independent restore, the nodes of production are removed members. Their commands must still recognize it.
             NodeRequest::Lineage => Rank::Removed,
@@ -160,9 +160,9 @@ impl Rank {
             | PeerMessage::Meet { .. }
             | PeerMessage::Forwarded { .. }
             | PeerMessage::ReadIndexAt { .. }
-            | PeerMessage::ProbeAnswer { .. }
+            | PeerMessage::ProbeResponse { .. }
             | PeerMessage::Snapshot(SnapshotMessage::Part { .. })
-            | PeerMessage::StateTransfer(StateMessage::Piece(..))
+            | PeerMessage::StateTransfer(StateMessage::Chunk(..))
             | PeerMessage::Replicas(
                 Traffic::Replication(io::Message::Fetched(_)) | Traffic::Echo(_) | Traffic::Restart(_),
             )

@@ -341,7 +341,7 @@ fn every_message_against_every_node() {
     let at = raft::Position::default();
     let call = CallId { node: other, boot: BootId::new(1), number: 1 };
     let vote = raft::Message { to: other, term, body: raft::Body::TimeoutNow };
-    let listing = cluster.nodes[&MEMBER].core.cx.listing();
+    let listing = cluster.nodes[&MEMBER].core.cx.own_member_record();
     let greeting = crate::formation::Message::Greeting { names: None, address: name(77), standing: Default::default() };
     let parcel = SnapshotMeta { term, at: raft::BIRTH, membership: Default::default(), length: 9, checksum: 0 };
     let beat = Heartbeat { registration: registration(), applied: LogIndex::default(), is_leaving: false };
@@ -350,10 +350,10 @@ fn every_message_against_every_node() {
     let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
     let fetch = Fetch { session: NodeEpoch::default(), leader_epoch: Default::default(), at: Offset::new(0), last_epoch: None, knows: Default::default() };
     let restart = Restart { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
-    let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, asks: false };
+    let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, wants_reply: false };
     let lineage = "1.0.0".parse().unwrap();
     let address = name(77);
-    let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_answer: true, knows_recipient: false };
+    let foreign = Greeting { lineage, origin: Origin::Restore, founders: None, dialed: address.clone(), address, is_response: true, knows_recipient: false };
     let messages = kinds! { PeerMessage, core::convert::identity;
         PeerMessage::Formation(_) => PeerMessage::Formation(greeting), ALWAYS;
         PeerMessage::Raft(_) => PeerMessage::Raft(vote), UNLESS_REVOKED;
@@ -374,11 +374,11 @@ fn every_message_against_every_node() {
         PeerMessage::DiskQuery(_) => PeerMessage::DiskQuery(Default::default()), OF_MEMBERS;
         PeerMessage::DiskReport(_) => PeerMessage::DiskReport(Default::default()), OF_MEMBERS;
         PeerMessage::Alterations(_) => PeerMessage::Alterations(Vec::new()), OF_MEMBERS;
-        PeerMessage::StateTransfer(StateMessage::Piece(..)) => PeerMessage::StateTransfer(StateMessage::Piece(1, "".into())), UNLESS_REMOVED;
+        PeerMessage::StateTransfer(StateMessage::Chunk(..)) => PeerMessage::StateTransfer(StateMessage::Chunk(1, "".into())), UNLESS_REMOVED;
         PeerMessage::StateTransfer(StateMessage::Request(..)) => PeerMessage::StateTransfer(StateMessage::Request(1, "".into())), OF_MEMBERS;
         PeerMessage::StateTransfer(StateMessage::WantsSnapshot(_)) => PeerMessage::StateTransfer(StateMessage::WantsSnapshot(at.index)), OF_MEMBERS;
         PeerMessage::Probe(_) => PeerMessage::Probe(probe), OF_MEMBERS;
-        PeerMessage::ProbeAnswer { .. } => PeerMessage::ProbeAnswer { probe, commit: None }, UNLESS_REMOVED;
+        PeerMessage::ProbeResponse { .. } => PeerMessage::ProbeResponse { probe, commit: None }, UNLESS_REMOVED;
         PeerMessage::Replicas(Traffic::Probe(_)) => PeerMessage::Replicas(Traffic::Probe(window_probe)), OF_MEMBERS;
         PeerMessage::Replicas(Traffic::Echo(_)) => PeerMessage::Replicas(Traffic::Echo(window_probe)), UNLESS_REMOVED;
         PeerMessage::Replicas(Traffic::Restart(_)) => PeerMessage::Replicas(Traffic::Restart(restart.clone())), UNLESS_REMOVED;
@@ -441,8 +441,9 @@ fn only_a_member_forwards_proposals_and_only_with_their_sender() {
 fn a_removed_node_neither_gossips_nor_passes_for_an_older_cluster() {
     let Fixture { mut cluster, .. } = Fixture::new();
     let founders = crate::formation::VoterSet::new([id(REMOVED), id(STRANGER)].into()).unwrap();
-    let standing = crate::formation::FormationState::Formed(founders);
-    let greeting = crate::formation::Message::Greeting { names: None, address: name(REMOVED), standing };
+    let soft_state = crate::formation::FormationState::Formed(founders);
+    let greeting =
+        crate::formation::Message::Greeting { names: None, address: name(REMOVED), standing: soft_state };
     cluster.input(LEADER, Input::Message { from: id(REMOVED), message: Message::Formation(greeting) });
     assert_eq!(cluster.nodes[&LEADER].status().refusal, None);
     let datagram =

@@ -62,12 +62,12 @@ impl LoggedPolicy {
     }
 
     /// Notes that this leader has appended an operator's end of sessions.
-    pub(in crate::node) fn note_termination(&mut self, index: LogIndex) {
+    pub(in crate::node) fn record_termination(&mut self, index: LogIndex) {
         self.terminations.insert(index);
     }
 
     /// Returns the number of changes and ends of sessions that are not applied yet.
-    pub(in crate::node) fn under_way(&self) -> usize {
+    pub(in crate::node) fn in_flight(&self) -> usize {
         self.pending.len() + self.terminations.len()
     }
 

@@ -6,7 +6,7 @@ use crate::application::access::{CertificateId, Principal, Revocation, Sender};
 use crate::base::shared_map::SharedMap;
 
 /// Number of the latest names, and of the latest certificates, that are certainly remembered.
-const REMEMBERED: usize = 4096;
+const GENERATION_SIZE: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Seen {
@@ -16,7 +16,7 @@ pub(in crate::node) struct Seen {
 }
 
 impl Seen {
-    pub(in crate::node) fn note(&mut self, sender: &Sender) {
+    pub(in crate::node) fn record(&mut self, sender: &Sender) {
         if self.last.as_ref() == Some(sender) {
             return;
         }
@@ -53,7 +53,7 @@ impl<T: Clone + Ord> Recent<T> {
         if self.newer.get(&item).is_some() {
             return;
         }
-        if self.newer.len() >= REMEMBERED {
+        if self.newer.len() >= GENERATION_SIZE {
             self.older = core::mem::take(&mut self.newer);
         }
         self.newer.insert(item, ());
@@ -71,10 +71,10 @@ mod tests {
     #[test]
     fn only_items_that_were_unused_for_long_are_forgotten() {
         let mut recent = Recent::default();
-        for item in 1..=3 * REMEMBERED {
+        for item in 1..=3 * GENERATION_SIZE {
             recent.insert(item);
             recent.insert(0);
         }
-        assert_eq!([0, 1, 2 * REMEMBERED + 2].map(|item| recent.contains(&item)), [true, false, true]);
+        assert_eq!([0, 1, 2 * GENERATION_SIZE + 2].map(|item| recent.contains(&item)), [true, false, true]);
     }
 }

@@ -345,5 +345,5 @@ fn applied_end_of_sessions_no_longer_counts_towards_the_limit() {
     let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
     let reply = ask(&mut cluster, 1, "operator", NodeRequest::EndSessions(termination));
     assert_matches!(reply, Reply::Done { .. });
-    assert_eq!(cluster.nodes[&1].core.cx.access.under_way(), 0);
+    assert_eq!(cluster.nodes[&1].core.cx.access.in_flight(), 0);
 }

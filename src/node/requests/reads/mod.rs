@@ -33,7 +33,7 @@ use crate::raft::Role;
 ///
 /// A round waits for one such timeout: a leader without a majority notices it by then, and a lost request is better
 /// retried.
-const APPLY_PATIENCE_FACTOR: u32 = 4;
+const APPLY_TIMEOUT_FACTOR: u32 = 4;
 
 /// Recipient of a read index.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -50,7 +50,7 @@ struct Round {
     number: u64,
     /// Empty if the round only renews the lease.
     readers: Vec<Reader>,
-    until: Instant,
+    expires_at: Instant,
     /// Lease that this leader has when the round is confirmed.
     lease: Option<Lease>,
 }
@@ -60,7 +60,7 @@ struct Round {
 struct Confirmed {
     index: LogIndex,
     reads: Vec<(RequestId, ReadRequest)>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// Reads in progress on one node.
@@ -90,9 +90,9 @@ impl Reads {
     }
 
     /// Removes a caller's read from the counts, because it is answered or rejected.
-    fn release_quota(&mut self, question: &ReadRequest) {
+    fn release_quota(&mut self, request: &ReadRequest) {
         self.waiting -= 1;
-        self.waiting_bytes -= question.length();
+        self.waiting_bytes -= request.length();
     }
 
     /// Queues a caller's read for the next round.
@@ -130,9 +130,9 @@ impl Reads {
             return Some(self.open_round(cx, readers, next_lease(cx)));
         }
         let leader = cx.leader();
-        let is_passed_on = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
-        let (own, others) = readers.into_iter().partition::<Vec<_>, _>(is_passed_on);
-        self.refuse_reads(cx, others);
+        let is_forwarded = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
+        let (own, others) = readers.into_iter().partition::<Vec<_>, _>(is_forwarded);
+        self.reject_reads(cx, others);
         if let Some(leader) = leader.filter(|_| !own.is_empty()) {
             let number = self.open_round(cx, own, None);
             cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(number)));
@@ -153,7 +153,7 @@ impl Reads {
             self.lease = round.lease.or(self.lease);
             self.confirm(cx, round.readers, index);
         } else {
-            self.refuse_reads(cx, round.readers);
+            self.reject_reads(cx, round.readers);
         }
         true
     }
@@ -167,15 +167,15 @@ impl Reads {
         let readers = core::mem::take(&mut self.queued);
         cx.stats.reads_by_lease += to_u64(readers.len());
         self.confirm(cx, readers, indexes.commit);
-        is_renewal_due(cx, lease.ends.saturating_since(cx.now))
+        is_renewal_due(cx, lease.expires_at.saturating_since(cx.now))
     }
 
     fn open_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
         cx.stats.read_rounds += 1;
         self.last_round += 1;
         let number = self.last_round;
-        let until = cx.now + cx.election_timeout();
-        self.round = Some(Round { number, readers, until, lease });
+        let expires_at = cx.now + cx.election_timeout();
+        self.round = Some(Round { number, readers, expires_at, lease });
         number
     }
 
@@ -194,8 +194,8 @@ impl Reads {
             }
         }
         if !reads.is_empty() {
-            let until = cx.now + cx.election_timeout() * APPLY_PATIENCE_FACTOR;
-            self.confirmed.push(Confirmed { index, reads, until });
+            let expires_at = cx.now + cx.election_timeout() * APPLY_TIMEOUT_FACTOR;
+            self.confirmed.push(Confirmed { index, reads, expires_at });
         }
         self.serve(cx);
     }
@@ -215,12 +215,12 @@ impl Reads {
         }
     }
 
-    fn refuse_reads(&mut self, cx: &mut Context, readers: Vec<Reader>) {
+    fn reject_reads(&mut self, cx: &mut Context, readers: Vec<Reader>) {
         for reader in readers {
             match reader {
                 Reader::Caller(id, query) => {
                     self.release_quota(&query);
-                    cx.refuse_request(id, Rejection::Unconfirmed);
+                    cx.reject_request(id, Rejection::Unconfirmed);
                 }
                 Reader::Node(node, call) => cx.send_to(node, PeerMessage::ReadIndexAt { call, index: None }),
             }
@@ -230,29 +230,29 @@ impl Reads {
     /// Returns the lease by which this node may answer reads without a majority at `now`.
     pub(in crate::node) fn lease_at(&self, cx: &Context, now: Instant) -> Option<Lease> {
         let lease = self.lease?;
-        let standing = cx.standing()?;
-        let leads = standing.role == Role::Leader && standing.term == lease.term;
-        (leads && now < lease.ends && cx.transferred_in != Some(lease.term)).then_some(lease)
+        let soft_state = cx.soft_state()?;
+        let leads = soft_state.role == Role::Leader && soft_state.term == lease.term;
+        (leads && now < lease.expires_at && cx.transfer_term != Some(lease.term)).then_some(lease)
     }
 }
 
 impl Part for Reads {
     /// Returns the time at which the next read expires.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        let round = self.round.as_ref().map(|round| round.until);
-        self.confirmed.iter().map(|confirmed| confirmed.until).chain(round).min()
+        let round = self.round.as_ref().map(|round| round.expires_at);
+        self.confirmed.iter().map(|confirmed| confirmed.expires_at).chain(round).min()
     }
 
     /// Rejects the reads that have waited too long.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let now = cx.now;
-        if let Some(round) = self.round.take_if(|round| round.until <= now) {
-            self.refuse_reads(cx, round.readers);
+        if let Some(round) = self.round.take_if(|round| round.expires_at <= now) {
+            self.reject_reads(cx, round.readers);
         }
-        let late: Vec<Confirmed> =
-            self.confirmed.extract_if(.., |confirmed| confirmed.until <= now).collect();
-        for (id, query) in late.into_iter().flat_map(|confirmed| confirmed.reads) {
-            self.refuse_reads(cx, vec![Reader::Caller(id, query)]);
+        let expired: Vec<Confirmed> =
+            self.confirmed.extract_if(.., |confirmed| confirmed.expires_at <= now).collect();
+        for (id, query) in expired.into_iter().flat_map(|confirmed| confirmed.reads) {
+            self.reject_reads(cx, vec![Reader::Caller(id, query)]);
         }
     }
 
@@ -260,7 +260,7 @@ impl Part for Reads {
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let round = self.round.take().map(|round| round.readers).unwrap_or_default();
         let queued = core::mem::take(&mut self.queued);
-        self.refuse_reads(cx, round.into_iter().chain(queued).collect());
+        self.reject_reads(cx, round.into_iter().chain(queued).collect());
     }
 
     /// Ends the lease. The round in progress does not renew it.
@@ -277,7 +277,7 @@ impl Part for Reads {
         if cx.leader() == Some(node)
             && let Some(round) = self.round.take()
         {
-            self.refuse_reads(cx, round.readers);
+            self.reject_reads(cx, round.readers);
         }
     }
 
@@ -285,6 +285,6 @@ impl Part for Reads {
     fn handle_halt(&mut self, cx: &mut Context) {
         let confirmed = core::mem::take(&mut self.confirmed);
         let reads = confirmed.into_iter().flat_map(|confirmed| confirmed.reads);
-        self.refuse_reads(cx, reads.map(|(id, query)| Reader::Caller(id, query)).collect());
+        self.reject_reads(cx, reads.map(|(id, query)| Reader::Caller(id, query)).collect());
     }
 }

@@ -58,7 +58,7 @@ struct Waiting {
     id: RequestId,
     query: Query,
     prefix: Prefix,
-    until: Instant,
+    expires_at: Instant,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -66,7 +66,7 @@ struct Prefix(#[serde(serialize_with = "payload::plain")] Bytes);
 
 impl WaitingQueries {
     /// Returns whether another query may wait. Together, they may have as many bytes as all other pending queries.
-    pub(in crate::node) fn has_room(&self, query: &Query, limits: &Limits) -> bool {
+    pub(in crate::node) fn has_capacity(&self, query: &Query, limits: &Limits) -> bool {
         self.waiting.len() + self.released.len() < WAITING_MAX
             && self.bytes + query.bytes.len() <= limits.reads_bytes_max
     }
@@ -84,7 +84,7 @@ impl WaitingQueries {
         *self.lengths.entry(prefix.len()).or_default() += 1;
         let prefix = Prefix(prefix);
         self.by_prefix.insert((prefix.clone(), number), ());
-        self.waiting.insert(number, Waiting { id, query, prefix, until: now + WAIT_MAX });
+        self.waiting.insert(number, Waiting { id, query, prefix, expires_at: now + WAIT_MAX });
     }
 
     /// Returns the index, if the keys that change after it are needed.
@@ -162,14 +162,14 @@ impl Part for WaitingQueries {
         if self.waiting.is_empty() {
             return None;
         }
-        self.waiting.iter().next().map(|(_, waiting)| waiting.until)
+        self.waiting.iter().next().map(|(_, waiting)| waiting.expires_at)
     }
 
     /// Releases the queries that have waited long enough.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let late = self.waiting.iter().take_while(|(_, waiting)| waiting.until <= cx.now);
-        let late: Vec<u64> = late.map(|(number, _)| *number).collect();
-        self.release(&late, cx.applied);
+        let expired = self.waiting.iter().take_while(|(_, waiting)| waiting.expires_at <= cx.now);
+        let expired: Vec<u64> = expired.map(|(number, _)| *number).collect();
+        self.release(&expired, cx.applied);
     }
 
     fn begin_turn(&mut self, _: &mut Context) {
@@ -180,7 +180,7 @@ impl Part for WaitingQueries {
         self.release(&self.affected_by(None), cx.applied);
         self.bytes = 0;
         for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
-            cx.refuse_request(*id, Rejection::Halted);
+            cx.reject_request(*id, Rejection::Halted);
         }
     }
 }

@@ -246,9 +246,9 @@ fn query_counts_once_towards_the_limit_until_it_is_repeated() {
         queries.hold(Instant::ORIGIN, RequestId::new(1), query.clone(), Bytes::new());
     }
     queries.release(&[1, 1], LogIndex::new(1));
-    assert!(!queries.has_room(&query, &limits));
+    assert!(!queries.has_capacity(&query, &limits));
     assert!(queries.take_released().is_some());
-    assert!(queries.has_room(&query, &limits));
+    assert!(queries.has_capacity(&query, &limits));
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn released_query_is_rejected_while_the_node_fetches_its_state() {
     let mut round = Round::default();
     round.report.gap = Some(StateGap::Behind);
     cx.lacks_state = true;
-    state.state_transfer.note_checkpoint(cx);
+    state.state_transfer.record_checkpoint(cx);
     state.state_transfer.begin_round(cx);
     state.state_transfer.end_round(cx, Some(&round));
     state.waiting_queries.release(&[1], cx.applied);

@@ -8,7 +8,7 @@ use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
 use crate::node::executor::ReadOnlyCall;
-use crate::node::executor::calls::{QueryOutcome, Services};
+use crate::node::executor::calls::{QueryOutcome, QueryServices};
 use crate::node::executor::host::ClientPayload;
 use crate::node::parts::state::State;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
@@ -18,46 +18,46 @@ use crate::node::requests::replies::{Backlog, Query, ReadRequest};
 use crate::node::{Core, Event, Rejection, Reply};
 
 /// Maximum number of answers that are made at a time.
-const ANSWERS_AT_ONCE: usize = 64;
+const ANSWER_BATCH_MAX: usize = 64;
 /// Number of bytes in these answers after which no other one is made at the same time.
-const BYTES_AT_ONCE: usize = 64 * 1024;
+const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 impl Core<'_> {
     pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
         if self.state.verdict.is_outvoted(&self.cx) && matches!(query, ReadRequest::State(..)) {
-            return self.cx.refuse_request(id, Rejection::Unconfirmed);
+            return self.cx.reject_request(id, Rejection::Unconfirmed);
         }
-        match self.admit_question(&query) {
+        match self.admit_read(&query) {
             Ok(()) => self.state.reads.queue(id, query),
-            Err(rejection) => self.cx.refuse_request(id, rejection),
+            Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Queues a request that this node can answer from its current state, or rejects it if too many wait.
-    pub(super) fn queue_question(&mut self, id: RequestId, question: ReadRequest) {
-        match self.admit_question(&question) {
-            Ok(()) => self.cx.replies.push(id, question),
-            Err(rejection) => self.cx.refuse_request(id, rejection),
+    pub(super) fn queue_read(&mut self, id: RequestId, request: ReadRequest) {
+        match self.admit_read(&request) {
+            Ok(()) => self.cx.replies.push(id, request),
+            Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Answers a caller as soon as this node has applied an index.
     pub(in crate::node) fn await_index(&mut self, id: RequestId, index: LogIndex) {
-        match self.admit_question(&ReadRequest::Applied) {
+        match self.admit_read(&ReadRequest::Applied) {
             Ok(()) => self.state.reads.await_index(&mut self.cx, id, index),
-            Err(rejection) => self.cx.refuse_request(id, rejection),
+            Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Checks that this node can answer a request, and that not too many wait.
-    fn admit_question(&self, question: &ReadRequest) -> Result<(), Rejection> {
-        if self.cx.raft.is_none() && !matches!(question, ReadRequest::Status) {
+    fn admit_read(&self, request: &ReadRequest) -> Result<(), Rejection> {
+        if self.cx.raft.is_none() && !matches!(request, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
-        if self.state.state_transfer.progress().is_some() && matches!(question, ReadRequest::State(..)) {
+        if self.state.state_transfer.progress().is_some() && matches!(request, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
-        let has_room = self.cx.replies.has_room(question, self.read_backlog(), &self.cx.config.limits);
+        let has_room = self.cx.replies.has_capacity(request, self.read_backlog(), &self.cx.config.limits);
         has_room.then_some(()).ok_or(Rejection::Busy)
     }
 
@@ -76,10 +76,10 @@ impl Core<'_> {
     ///
     /// Before each call, the node checks whether any of its parts has something to do. That takes as long as a short
     /// answer, so a call makes more than one.
-    pub(in crate::node) fn answer_some(&mut self) {
-        let enough = self.cx.replies.made_bytes.saturating_add(BYTES_AT_ONCE);
-        for _ in 0..ANSWERS_AT_ONCE {
-            if !self.answer_next() || self.cx.replies.made_bytes >= enough {
+    pub(in crate::node) fn answer_queued_reads(&mut self) {
+        let bytes_limit = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
+        for _ in 0..ANSWER_BATCH_MAX {
+            if !self.answer_next() || self.cx.replies.reply_bytes >= bytes_limit {
                 return;
             }
         }
@@ -87,11 +87,11 @@ impl Core<'_> {
 
     /// Makes one answer. Returns `false` if no request waits, or if this turn has reached its limit.
     fn answer_next(&mut self) -> bool {
-        if self.cx.replies.made_bytes >= self.cx.config.limits.answer_bytes_per_turn.max(1) {
+        if self.cx.replies.reply_bytes >= self.cx.config.limits.answer_bytes_per_turn.max(1) {
             return false;
         }
-        let Some((id, question)) = self.cx.replies.take() else { return false };
-        let reply = match question {
+        let Some((id, request)) = self.cx.replies.take() else { return false };
+        let reply = match request {
             ReadRequest::State(query) => {
                 self.call_read_only(id, ReadOnlyCall::Query(query));
                 return true;
@@ -109,7 +109,7 @@ impl Core<'_> {
                 };
                 Reply::Metadata { applied: self.cx.applied, state }
             }
-            ReadRequest::News { after } => self.state.watchers.news(&mut self.cx, after),
+            ReadRequest::MetadataChanges { after } => self.state.watchers.changes_after(&mut self.cx, after),
             ReadRequest::Status => Reply::Status(Box::new(self.status())),
             ReadRequest::Entries { from, limit } => self.entries(from, limit),
             ReadRequest::Answered(reply) => *reply,
@@ -119,7 +119,7 @@ impl Core<'_> {
     }
 
     fn send_answer(&mut self, id: RequestId, reply: Reply) {
-        self.cx.replies.made_bytes = self.cx.replies.made_bytes.saturating_add(reply.bulk().max(1));
+        self.cx.replies.reply_bytes = self.cx.replies.reply_bytes.saturating_add(reply.bulk().max(1));
         self.cx.reply(id, reply);
     }
 
@@ -143,7 +143,7 @@ impl Core<'_> {
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
             if self.state.state_transfer.progress().is_some() || self.state.verdict.is_outvoted(&self.cx) {
-                self.cx.refuse_request(id, Rejection::Busy);
+                self.cx.reject_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));
             }
@@ -152,15 +152,15 @@ impl Core<'_> {
 
     /// Holds a query that has nothing to report yet. If too many wait, it runs again and is answered.
     fn hold_query(&mut self, id: RequestId, query: Query, prefix: Bytes) {
-        if self.state.waiting_queries.has_room(&query, &self.cx.config.limits) {
+        if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
             self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
         } else {
-            self.queue_question(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
+            self.queue_read(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
         }
     }
 
-    pub(super) fn query_services(&self) -> Services {
-        Services { holds: self.cx.driver.allows_waiting_queries, runs_jobs: self.cx.driver.runs_jobs }
+    pub(super) fn query_services(&self) -> QueryServices {
+        QueryServices { may_wait: self.cx.driver.allows_waiting_queries, runs_jobs: self.cx.driver.runs_jobs }
     }
 
     pub(super) fn query_context(&self) -> QueryContext {
@@ -177,7 +177,7 @@ impl Core<'_> {
             self.host.authorize(permissions, ClientPayload::Query(query))
         };
         let checked = check_query(&self.cx, &query.sender, &query.bytes, authorize);
-        checked.map_err(|rejection| self.cx.refuse_request(id, rejection)).is_ok()
+        checked.map_err(|rejection| self.cx.reject_request(id, rejection)).is_ok()
     }
 
     /// Answers a read-only call with the state machine, or with what the executor has found.
@@ -214,7 +214,7 @@ impl Core<'_> {
                 drop(frozen);
                 not_run
             }));
-            return self.cx.refuse_request(id, Rejection::Busy);
+            return self.cx.reject_request(id, Rejection::Busy);
         }
         self.cx.jobs.background.push_back(Work::on_copy(not_run, move || {
             let outcome = match catch_panic(|| frozen.try_write()) {
@@ -231,12 +231,12 @@ impl Core<'_> {
         let Some((id, applied)) = self.state.executor.end_frozen(job) else { return };
         let reply = match outcome {
             FrozenOutcome::Answer(answer) => {
-                self.cx.database.note_success(DatabaseReader::Query);
+                self.cx.database.record_success(DatabaseReader::Query);
                 Reply::Answer { applied, answer }
             }
             FrozenOutcome::Panicked(message) => self.reject_panicked(message),
             FrozenOutcome::Failed(reason) => {
-                self.cx.database.note_failure(self.cx.now, DatabaseReader::Query);
+                self.cx.database.record_failure(self.cx.now, DatabaseReader::Query);
                 self.cx.event(Event::QueryFailed { reason });
                 self.cx.reject(Rejection::Busy)
             }
@@ -255,8 +255,8 @@ impl Core<'_> {
 
     /// Answers all waiting requests when the node halts, most of them with a rejection.
     pub(in crate::node) fn abandon_answers(&mut self) {
-        while let Some((id, question)) = self.cx.replies.take() {
-            let reply = match question {
+        while let Some((id, request)) = self.cx.replies.take() {
+            let reply = match request {
                 ReadRequest::Answered(reply) => *reply,
                 ReadRequest::State(..)
                 | ReadRequest::Applied
@@ -264,7 +264,7 @@ impl Core<'_> {
                 | ReadRequest::VirtualNodes
                 | ReadRequest::Access(..)
                 | ReadRequest::Metadata
-                | ReadRequest::News { .. }
+                | ReadRequest::MetadataChanges { .. }
                 | ReadRequest::Status
                 | ReadRequest::Entries { .. } => self.cx.reject(Rejection::Halted),
             };

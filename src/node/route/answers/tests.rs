@@ -4,7 +4,7 @@ use core::assert_matches;
 
 use bytes::Bytes;
 
-use super::ANSWERS_AT_ONCE;
+use super::ANSWER_BATCH_MAX;
 use crate::application::kv::{Answer, Command, KeyValue};
 use crate::base::id::{BootId, LogIndex, RequestId, Term, Token, WriteId};
 use crate::base::machine::Machine as _;
@@ -13,7 +13,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::Core;
-use crate::node::requests::metadata_cache::PARTITIONS_AT_ONCE;
+use crate::node::requests::metadata_cache::INLINE_PARTITIONS_MAX;
 use crate::node::requests::replies::{APPLIED_BYTES_MAX, ReadRequest};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
 use crate::node::{Caller, Durable, Input, Limits, Message, Node, Output, Rejection, Reply, Request};
@@ -99,14 +99,14 @@ fn reply_is_produced_only_after_earlier_outputs_are_polled() {
 #[test]
 fn small_replies_are_produced_in_batches_and_none_is_lost() {
     let mut node = with_long_value(usize::MAX);
-    let last = 10 + 2 * to_u64(ANSWERS_AT_ONCE);
+    let last = 10 + 2 * to_u64(ANSWER_BATCH_MAX);
     for number in 10..=last {
         ask(&mut node, number, Request::QueryStale { query: "absent".into() });
     }
     let first = node.poll();
     assert_eq!(
         node.core.cx.outputs.len(),
-        ANSWERS_AT_ONCE - 1,
+        ANSWER_BATCH_MAX - 1,
         "the others of the first few are there already"
     );
     let all = replies(first.into_iter().chain(settle(&mut node)).collect());
@@ -232,7 +232,7 @@ fn grow(node: &mut Node<KeyValue>, partitions: usize) {
 fn large_metadata_is_encoded_in_a_background_job() {
     let mut node = with_long_value(usize::MAX);
     assert!(node.poll_job().is_none());
-    grow(&mut node, PARTITIONS_AT_ONCE + 1);
+    grow(&mut node, INLINE_PARTITIONS_MAX + 1);
     let ask = |node: &mut Node<KeyValue>, number| {
         node.core.cx.replies.push(RequestId::new(number), ReadRequest::Metadata);
         replies(settle(node))

@@ -29,7 +29,7 @@ pub(super) struct Burst {
     pub(super) entries: u32,
     pub(super) time: ClusterTime,
     /// Time from which it could be applied.
-    began: Option<Instant>,
+    applicable_since: Option<Instant>,
 }
 
 impl Burst {
@@ -41,15 +41,15 @@ impl Burst {
         due_since: Instant,
     ) -> Burst {
         let wanted = unfinished.map_or(1, |previous| previous.next_length(due_since));
-        let has_room = |before: &u32| throttle.has_room_after_timers(cx, *before);
-        let entries = 1 + (1..wanted).take_while(has_room).last().unwrap_or_default();
-        Burst { first: cx.last_index().next(), entries, time: cx.cluster_time(), began: None }
+        let has_space = |before: &u32| throttle.has_space_after_timers(cx, *before);
+        let entries = 1 + (1..wanted).take_while(has_space).last().unwrap_or_default();
+        Burst { first: cx.last_index().next(), entries, time: cx.cluster_time(), applicable_since: None }
     }
 
     /// Starts the measurement once the first entry is committed and durable, so that it excludes the network and the disk.
-    pub(super) fn note_progress(&mut self, cx: &Context) {
+    pub(super) fn start_timing_if_applicable(&mut self, cx: &Context) {
         if cx.indexes().is_some_and(|indexes| indexes.commit.min(indexes.persisted) >= self.first) {
-            self.began.get_or_insert(cx.now);
+            self.applicable_since.get_or_insert(cx.now);
         }
     }
 
@@ -60,8 +60,8 @@ impl Burst {
     }
 
     fn next_length(&self, ended: Instant) -> u32 {
-        let took = self.began.map_or(Duration::MAX, |began| ended.saturating_since(began));
-        let affordable = (DURATION_MAX * self.entries).as_nanos() / took.as_nanos().max(1);
+        let elapsed = self.applicable_since.map_or(Duration::MAX, |began| ended.saturating_since(began));
+        let affordable = (DURATION_MAX * self.entries).as_nanos() / elapsed.as_nanos().max(1);
         saturating_u32(affordable).clamp(1, ENTRIES_MAX.min(2 * self.entries))
     }
 }

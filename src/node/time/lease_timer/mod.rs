@@ -40,9 +40,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct LeaseTimer {
     /// Index that must be applied before the next entry, because it may move the deadlines. A leader loses no entry in its term.
-    awaited: LogIndex,
+    awaited_index: LogIndex,
     /// Earliest time of the next entry.
-    resumes_at: Instant,
+    next_append_at: Instant,
     /// Time since which a timer that is due waits for its turn.
     due_since: Option<Instant>,
     /// The last timer entries of this term, while timers are left that were due at their time.
@@ -50,7 +50,7 @@ pub(in crate::node) struct LeaseTimer {
     /// Whether the state machine may have queries that use the time. The key-value store has none.
     has_queries: bool,
     /// Whether followers need an entry to know the time.
-    is_shared: bool,
+    must_announce_time: bool,
 }
 
 /// Returns the deadline of the state machine, if the cluster has timers.
@@ -76,28 +76,29 @@ impl LeaseTimer {
     }
 
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
-    pub(in crate::node) fn share_time(&mut self, cx: &Context) {
-        self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= SHARED_TIME;
+    pub(in crate::node) fn announce_time_soon(&mut self, cx: &Context) {
+        self.must_announce_time =
+            self.has_queries && cx.leads() && cx.metadata().feature_level() >= SHARED_TIME;
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
     pub(in crate::node) fn is_durable(&self, cx: &Context) -> bool {
-        !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited)
+        !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
     }
 
     /// Returns the number of timer entries that this leader has appended, and that may still make a call.
-    pub(in crate::node) fn timers_under_way(&self, cx: &Context) -> u32 {
+    pub(in crate::node) fn timers_in_flight(&self, cx: &Context) -> u32 {
         self.burst.map_or(0, |burst| burst.unapplied(cx))
     }
 
     /// Throttle -> raft: appends the entries of the timers that are due, when it is their turn.
-    pub(in crate::node) fn fire_in_turn(&mut self, cx: &mut Context, throttle: &Throttle) {
+    pub(in crate::node) fn fire_due_timers(&mut self, cx: &mut Context, throttle: &Throttle) {
         // A later command may set a deadline in the past, which does not mean that the burst was too short.
         self.burst.take_if(|burst| timer(cx).is_none_or(|next| next > burst.time));
         if let Some(burst) = &mut self.burst {
-            burst.note_progress(cx);
+            burst.start_timing_if_applicable(cx);
         }
-        if let Some(since) = self.due_since.take_if(|since| throttle.is_turn_of_timer(cx, *since))
+        if let Some(since) = self.due_since.take_if(|since| throttle.may_fire_timer(cx, *since))
             && is_timer_due(cx)
         {
             let burst = Burst::after(self.burst, cx, throttle, since);
@@ -113,28 +114,33 @@ impl LeaseTimer {
         raft.append_notes(cx.now, entry, to_usize(count));
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > before;
-        self.awaited = cx.last_index();
-        self.resumes_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
-        self.is_shared &= !is_appended;
+        self.awaited_index = cx.last_index();
+        self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
+        self.must_announce_time &= !is_appended;
     }
 }
 
 impl Part for LeaseTimer {
     /// Returns the time at which the leader has to append an entry.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let (since, time) = cx.leads_since.filter(|_| cx.applied >= self.awaited)?;
+        let (since, time) = cx.leadership_start.filter(|_| cx.applied >= self.awaited_index)?;
         let timer = timer(cx).filter(|_| self.due_since.is_none());
-        let ends = [cx.cluster_state.next_end(), timer, next_checkpoint(cx), self.is_shared.then_some(time)];
+        let ends = [
+            cx.cluster_state.next_end(),
+            timer,
+            next_checkpoint(cx),
+            self.must_announce_time.then_some(time),
+        ];
         let ends = ends.into_iter().flatten().min()?;
-        Some(self.resumes_at.max(since + ends.elapsed().saturating_sub(time.elapsed())))
+        Some(self.next_append_at.max(since + ends.elapsed().saturating_sub(time.elapsed())))
     }
 
     /// A new leader first applies the entries of its predecessors.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        self.awaited = cx.last_index();
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
+        self.awaited_index = cx.last_index();
         self.due_since = None;
         self.burst = None;
-        self.share_time(cx);
+        self.announce_time_soon(cx);
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {

@@ -55,11 +55,11 @@ use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, NodeState};
 use crate::raft::{self, SoftState};
 
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
-const NEW: Duration = Duration::from_secs(10);
+const BOOTSTRAP_WINDOW_MIN: Duration = Duration::from_secs(10);
 /// The same as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
-const NEW_FACTOR: u32 = 6;
+const BOOTSTRAP_WINDOW_FACTOR: u32 = 6;
 /// Factor of the longest election timeout for which a leader waits for the registrations of its members.
-const REGISTRATION_PATIENCE_FACTOR: u32 = 2;
+const REGISTRATION_TIMEOUT_FACTOR: u32 = 2;
 /// Factor of the same time after which a leader begins to wait again.
 const REGISTRATION_RETRY_FACTOR: u32 = 3;
 
@@ -67,15 +67,15 @@ const REGISTRATION_RETRY_FACTOR: u32 = 3;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Registrations {
     /// Time at which this leader began to wait for them.
-    began: Option<Instant>,
+    collecting_since: Option<Instant>,
     /// Time at which it last asked for them.
-    asked: Option<Instant>,
+    last_request_at: Option<Instant>,
     /// Time before which it does not try again to raise the level for a lease.
-    tries_at: Instant,
+    next_lease_attempt_at: Instant,
     /// Time before which it does not ask for registrations again while it tries that.
-    asks_at: Instant,
+    next_collection_at: Instant,
     /// Time at which the leader of a new cluster tries it the next time.
-    raises_at: Instant,
+    next_raise_at: Instant,
     /// Index of the last registration of each node that this leader has appended.
     appended: SortedMap<NodeId, LogIndex>,
 }
@@ -91,17 +91,17 @@ impl Registrations {
         if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
             return rejection;
         }
-        let patience = cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR;
-        let waited = self.began.map(|began| cx.now.saturating_since(began));
-        if waited.is_none_or(|waited| waited > patience * REGISTRATION_RETRY_FACTOR) {
-            self.began = Some(cx.now);
-            self.asked = None;
-        } else if waited.is_some_and(|waited| waited > patience) {
+        let timeout = cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
+        let waited = self.collecting_since.map(|began| cx.now.saturating_since(began));
+        if waited.is_none_or(|waited| waited > timeout * REGISTRATION_RETRY_FACTOR) {
+            self.collecting_since = Some(cx.now);
+            self.last_request_at = None;
+        } else if waited.is_some_and(|waited| waited > timeout) {
             return rejection;
         }
-        let asked = self.asked.map(|asked| cx.now.saturating_since(asked));
+        let asked = self.last_request_at.map(|asked| cx.now.saturating_since(asked));
         if asked.is_none_or(|asked| asked >= cx.config.timing.heartbeat_interval) {
-            self.asked = Some(cx.now);
+            self.last_request_at = Some(cx.now);
             deregister_former_members(cx);
             self.register(cx, own_features(cx));
         }
@@ -114,15 +114,16 @@ impl Registrations {
     /// registers, causes few entries in the log.
     pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
         let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
-        if !is_needed || cx.now < self.tries_at {
+        if !is_needed || cx.now < self.next_lease_attempt_at {
             return;
         }
-        let pause = cx.election_timeout();
-        self.tries_at = cx.now + pause;
+        let delay = cx.election_timeout();
+        self.next_lease_attempt_at = cx.now + delay;
         match try_to_raise(cx, LEASE_READS) {
-            Err(rejection) if cx.now >= self.asks_at => {
-                let led = cx.leads_since.map_or(pause, |(since, _)| cx.now.saturating_since(since));
-                self.asks_at = cx.now + led.max(pause);
+            Err(rejection) if cx.now >= self.next_collection_at => {
+                let leadership_time =
+                    cx.leadership_start.map_or(delay, |(since, _)| cx.now.saturating_since(since));
+                self.next_collection_at = cx.now + leadership_time.max(delay);
                 self.collect_registrations(cx, rejection);
             }
             Ok(_) | Err(_) => {}
@@ -130,8 +131,8 @@ impl Registrations {
     }
 
     /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
-    pub(in crate::node) fn note_features(&mut self, cx: &mut Context, registration: &Registration) {
-        let is_wanted = cx.config.partitioning.is_none() && self.began.is_some();
+    pub(in crate::node) fn on_registration(&mut self, cx: &mut Context, registration: &Registration) {
+        let is_wanted = cx.config.partitioning.is_none() && self.collecting_since.is_some();
         if is_wanted && !is_registered(cx, registration) {
             self.register(cx, Registration { weight: 1, ..registration.clone() });
         }
@@ -151,26 +152,26 @@ impl Registrations {
 impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        founding_level(cx).map(|_| self.raises_at)
+        initial_feature_level(cx).map(|_| self.next_raise_at)
     }
 
     /// Raises the feature level of a new cluster as soon as all of its founding nodes have registered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let Some(level) = founding_level(cx).filter(|_| self.raises_at <= cx.now) else { return };
+        let Some(level) = initial_feature_level(cx).filter(|_| self.next_raise_at <= cx.now) else { return };
         let raised = try_to_raise(cx, level);
         let timing = &cx.config.timing;
-        let pause = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
-        self.raises_at = cx.now + pause;
+        let delay = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
+        self.next_raise_at = cx.now + delay;
         if let Err(rejection) = raised {
             self.collect_registrations(cx, rejection);
         }
     }
 
-    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+    fn handle_soft_state_change(&mut self, _: &mut Context, _: SoftState) {
         *self = Registrations::default();
     }
 
-    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
         if matches!(ordered.command, Command::RegisterNode(_)) {
             report_features(cx);
         }
@@ -179,16 +180,19 @@ impl Part for Registrations {
 
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
 /// far as they have registered.
-fn founding_level(cx: &Context) -> Option<u16> {
+fn initial_feature_level(cx: &Context) -> Option<u16> {
     if !cx.leads() || !is_new(cx) {
         return None;
     }
     let registered = cx.metadata().nodes().map(|(_, record)| record.features);
-    Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
+    Some(registered.fold(cx.supported_feature_level(), u16::min))
+        .filter(|level| cx.metadata().feature_level() < *level)
 }
 
 fn is_new(cx: &Context) -> bool {
-    cx.founded.is_some_and(|founded| cx.now < founded + NEW.max(cx.election_timeout() * NEW_FACTOR))
+    cx.bootstrapped_at.is_some_and(|founded| {
+        cx.now < founded + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout() * BOOTSTRAP_WINDOW_FACTOR)
+    })
 }
 
 /// Returns whether this founder expects its cluster to size the ring. A client that got the metadata now would use another size.
@@ -198,17 +202,17 @@ pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.
 pub(in crate::node) fn is_raising_first_level(cx: &Context) -> bool {
-    founding_level(cx).is_some()
+    initial_feature_level(cx).is_some()
 }
 
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
 pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
-    let (since, _) = founding_level(cx).and(cx.leads_since)?;
-    Some(since + cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR).filter(|until| cx.now < *until)
+    let (since, _) = initial_feature_level(cx).and(cx.leadership_start)?;
+    Some(since + cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR).filter(|until| cx.now < *until)
 }
 
 /// Checks that forwarded proposals may share a message.
-pub(in crate::node) fn forwards_travel_together(cx: &Context) -> bool {
+pub(in crate::node) fn supports_batched_forwards(cx: &Context) -> bool {
     cx.metadata().feature_level() >= BATCHED_FORWARDS
 }
 
@@ -220,22 +224,23 @@ pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
 /// Returns the error if the cluster's feature level is higher than this node understands.
 pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
     let level = cx.metadata().feature_level();
-    let understood = cx.understood();
+    let understood = cx.supported_feature_level();
     (level > understood).then_some(Outdated { level, understood })
 }
 
 /// Rejects a command that raises the feature level while a member has not registered: it may not understand the
 /// new level.
-pub(in crate::node) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
+pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
     let Proposal::Metadata(command) = proposal else { return Ok(()) };
     let (Command::SetFeatureLevel { to, .. }, Some(membership)) = (&**command, cx.membership()) else {
         return Ok(());
     };
     // Without partitioning, a node that was upgraded registers again only when it is asked to.
     let level = if cx.config.partitioning.is_none() { *to } else { 0 };
-    let is_silent = |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
+    let is_unregistered =
+        |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
     let mut members = membership.members().chain(membership.learners().iter().copied());
-    members.find(is_silent).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
+    members.find(is_unregistered).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
 }
 
 /// Proposes a higher feature level if all nodes support it. Returns whether they do.
@@ -243,7 +248,7 @@ pub(in crate::node) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<()
 /// Only a new cluster gets to level 7 in this way, so this also sizes its ring.
 fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
     let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
-    may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
+    check_level_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
     let is_understood = all_understand(cx, to);
     if is_understood {
         if let Some(virtual_nodes) = cx.virtual_nodes
@@ -273,8 +278,8 @@ fn report_features(cx: &mut Context) {
     let leader = cx.leader();
     let Some(leader) = leader.filter(|leader| *leader != cx.config.id) else { return };
     if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
-        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
-        cx.send_to(leader, PeerMessage::Beat(Box::new(beat)));
+        let heartbeat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
+        cx.send_to(leader, PeerMessage::Beat(Box::new(heartbeat)));
     }
 }
 
@@ -282,8 +287,8 @@ fn own_features(cx: &Context) -> Registration {
     let node = cx.config.id;
     Registration {
         known: cx.metadata().node(node).map(|record| record.epoch),
-        features: cx.understood(),
-        ..Registration::new(node, cx.listing().token, cx.boot, cx.config.address.clone())
+        features: cx.supported_feature_level(),
+        ..Registration::new(node, cx.own_member_record().token, cx.boot, cx.config.address.clone())
     }
 }
 

@@ -214,7 +214,10 @@ impl Pair {
     fn start(reports_features: bool) -> Pair {
         let mut pair = Pair { nodes: [1, 2].map(member), now: Instant::ORIGIN, reports_features };
         for node in &mut pair.nodes {
-            assert!(node.core.cx.founded.take().is_some(), "a cluster that has never had a leader is new");
+            assert!(
+                node.core.cx.bootstrapped_at.take().is_some(),
+                "a cluster that has never had a leader is new"
+            );
         }
         pair.pass(Duration::from_secs(5));
         pair
@@ -314,11 +317,11 @@ fn a_member_that_never_registers_is_named_and_delays_the_level_until_it_is_upgra
     let mut pair = Pair::start(false);
     let leader = pair.leader();
     let silent = pair.nodes[1 - leader].core.cx.config.id;
-    let patience = config().timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
+    let timeout = config().timing.election_timeout.end * REGISTRATION_TIMEOUT_FACTOR;
     let began = pair.now;
     let mut answers = Vec::new();
     // The leader waits, names the member for a while, and then waits again.
-    while pair.now.saturating_since(began) < patience * REGISTRATION_RETRY_FACTOR + patience / 2 {
+    while pair.now.saturating_since(began) < timeout * REGISTRATION_RETRY_FACTOR + timeout / 2 {
         let answer = pair.raise(leader);
         if answers.last() != Some(&answer) {
             answers.push(answer);
@@ -341,11 +344,11 @@ fn first_leader_raises_level_if_all_founding_nodes_support_it() {
         let mut pair = Pair::start(reports_features);
         let leader = pair.leader();
         assert_eq!(pair.nodes[leader].metadata().feature_level(), FEATURE_LEVEL_FIRST);
-        pair.nodes[leader].core.cx.founded = Some(pair.now);
+        pair.nodes[leader].core.cx.bootstrapped_at = Some(pair.now);
         pair.pass(Duration::from_secs(1));
         let expected = if reports_features { FEATURE_LEVEL } else { FEATURE_LEVEL_FIRST };
         assert_eq!(pair.nodes[leader].metadata().feature_level(), expected);
-        pair.pass(NEW);
+        pair.pass(BOOTSTRAP_WINDOW_MIN);
         let Core { cx, state, .. } = pair.nodes[leader].core();
         assert_eq!(state.registrations.deadline(cx), None, "a founder of an earlier version may stay");
     }

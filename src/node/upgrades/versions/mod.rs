@@ -45,7 +45,7 @@ use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 /// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
 const NODES_MAX: usize = 16_384;
 /// Time for which a message of a node with another state machine counts as a problem.
-const MEMORY: Duration = Duration::from_secs(10);
+const PROBLEM_TTL: Duration = Duration::from_secs(10);
 /// Number of messages that are ignored from a founder that has not introduced itself. Releases before 0.1.2 never do.
 const UNINTRODUCED_MAX: u32 = 8;
 /// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
@@ -59,14 +59,14 @@ pub(in crate::node) struct BinaryVersions {
     /// Name and versions that the state machine supports.
     pub(in crate::node) own: Rules,
     /// Hash of the initial state, if this node started as a founder with peers.
-    initial: Option<u64>,
+    initial_state_hash: Option<u64>,
     known: SortedMap<NodeId, PeerBinary>,
     /// Number of messages that were ignored from each founder that has not introduced itself.
     unintroduced: SortedMap<NodeId, u32>,
     /// Time before which this leader does not look for the next version again.
-    looks_at: Instant,
+    next_check_at: Instant,
     /// The version that this leader last appended to the log. It may not be active yet.
-    ordered: Option<RulesInForce>,
+    last_appended: Option<RulesInForce>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -75,35 +75,37 @@ struct PeerBinary {
     boot: BootId,
     rules: Rules,
     /// Hash of its initial state, if it is a founder and has reported it.
-    initial: Option<u64>,
+    initial_state_hash: Option<u64>,
     /// Whether another introduction with a lower boot number has arrived since.
     is_doubted: bool,
     /// Time of its last message that was ignored.
-    ignored: Option<Instant>,
+    last_ignored_at: Option<Instant>,
     /// Time before which an ignored message does not cause another question.
-    asks_at: Instant,
+    next_request_at: Instant,
 }
 
 /// Checks that this binary can start from a data directory, before its state machine sees any of the data.
 ///
 /// The node replays all entries after the snapshot, each with the version that was active at its index.
-pub(in crate::node) fn check_folder(
+pub(in crate::node) fn check_log_versions(
     rules: &Rules,
-    found: &Recovered,
+    recovered_log: &Recovered,
     is_forced: bool,
 ) -> Result<(), StartError> {
-    let mut in_force = ClusterState::rules_in(&found.snapshot.state)?;
+    let mut in_force = ClusterState::rules_in(&recovered_log.snapshot.state)?;
     let mut executed = Ok(());
     let mut needs = |in_force: Option<&RulesInForce>| {
         executed = core::mem::replace(&mut executed, Ok(())).and_then(|()| rules.check_replay(in_force));
     };
-    if found.snapshot.at != BIRTH {
+    if recovered_log.snapshot.at != BIRTH {
         needs(in_force.as_ref());
     }
-    for entry in &found.entries {
+    for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
         match ControlEntry::read(content) {
-            Some(ControlEntry::InForce(next)) if is_forced || entry.at.index <= found.hard_state.commit => {
+            Some(ControlEntry::InForce(next))
+                if is_forced || entry.at.index <= recovered_log.hard_state.commit =>
+            {
                 in_force = Some(next);
             }
             Some(_) => {}
@@ -122,7 +124,7 @@ fn is_new(cx: &Context) -> bool {
 
 /// Like [`is_new`], but a founder also knows that its own snapshots have no command.
 fn awaits_first_command(cx: &Context) -> bool {
-    is_new(cx) || (cx.founded.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
+    is_new(cx) || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
 }
 
 impl BinaryVersions {
@@ -131,37 +133,46 @@ impl BinaryVersions {
     }
 
     /// Hashes the state with which this node would found a cluster.
-    pub(in crate::node) fn note_initial_state(
+    pub(in crate::node) fn hash_initial_state(
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
         let state = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
-        self.initial = Some(xxh3_64(&state.map_err(|error| StartError::InitialState(error.0))?));
+        self.initial_state_hash = Some(xxh3_64(&state.map_err(|error| StartError::InitialState(error.0))?));
         Ok(())
     }
 
     /// Returns the hash of the initial state while this node may found a cluster.
-    fn initial(&self, cx: &Context) -> Option<u64> {
-        self.initial.filter(|_| cx.formation.is_founding())
+    fn initial_state_hash(&self, cx: &Context) -> Option<u64> {
+        self.initial_state_hash.filter(|_| cx.formation.is_founding())
     }
 
     /// Tells a node which versions this binary supports, if its state machine has a name or it may found a cluster.
     pub(in crate::node) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
-        if self.own.name().is_some() || self.initial(cx).is_some() {
+        if self.own.name().is_some() || self.initial_state_hash(cx).is_some() {
             self.send_introduction(cx, to, false);
         }
     }
 
-    fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
-        let introduction =
-            Introduction { boot: cx.boot, rules: self.own.clone(), initial_state: self.initial(cx), asks };
+    fn send_introduction(&self, cx: &mut Context, to: NodeId, wants_reply: bool) {
+        let introduction = Introduction {
+            boot: cx.boot,
+            rules: self.own.clone(),
+            initial_state: self.initial_state_hash(cx),
+            wants_reply,
+        };
         cx.send_to(to, PeerMessage::Introduction(introduction));
     }
 
     /// Handles the introduction of another node.
-    pub(in crate::node) fn meet(&mut self, cx: &mut Context, from: NodeId, introduction: Introduction) {
-        let Introduction { boot, rules, initial_state: initial, asks } = introduction;
-        if asks {
+    pub(in crate::node) fn handle_introduction(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        introduction: Introduction,
+    ) {
+        let Introduction { boot, rules, initial_state: initial, wants_reply } = introduction;
+        if wants_reply {
             self.send_introduction(cx, from, false);
         }
         if self.known.len() >= NODES_MAX && !self.known.contains_key(&from) {
@@ -169,7 +180,9 @@ impl BinaryVersions {
         }
         if let Some(binary) = self.known.get_mut(&from) {
             // A node that was asked again may not have changed.
-            if binary.rules == rules && initial.is_none_or(|initial| binary.initial == Some(initial)) {
+            if binary.rules == rules
+                && initial.is_none_or(|initial| binary.initial_state_hash == Some(initial))
+            {
                 binary.boot = boot;
                 binary.is_doubted = false;
                 return;
@@ -179,10 +192,17 @@ impl BinaryVersions {
                 return self.send_introduction(cx, from, true);
             }
         }
-        let binary = PeerBinary { boot, rules, initial, is_doubted: false, ignored: None, asks_at: cx.now };
+        let binary = PeerBinary {
+            boot,
+            rules,
+            initial_state_hash: initial,
+            is_doubted: false,
+            last_ignored_at: None,
+            next_request_at: cx.now,
+        };
         self.known.insert(from, binary);
         if cx.leads() {
-            self.looks_at = cx.now;
+            self.next_check_at = cx.now;
         }
         if cx.raft.is_none() {
             self.report_other_machine(cx);
@@ -196,14 +216,14 @@ impl BinaryVersions {
         from: NodeId,
         message: &PeerMessage,
     ) -> bool {
-        let is_founder =
+        let is_bootstrapping_peer =
             matches!(message, PeerMessage::Formation(message) if message.standing().is_founding());
         let Some(binary) = self.known.get(&from) else {
-            return is_founder && self.awaits_introduction(cx, from);
+            return is_bootstrapping_peer && self.awaits_introduction(cx, from);
         };
         let is_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
-        let differs =
-            !binary.rules.is_same_machine(&self.own) || (is_founder && self.begins_otherwise(cx, binary));
+        let differs = !binary.rules.is_same_machine(&self.own)
+            || (is_bootstrapping_peer && self.has_other_initial_state(cx, binary));
         if !is_member || !differs {
             return false;
         }
@@ -212,14 +232,15 @@ impl BinaryVersions {
             cx.add_temporary_peer(from, address);
         }
         let binary = self.known.get_mut(&from).expect("it was found above");
-        let is_news = binary.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
-        binary.ignored = Some(cx.now);
-        if binary.asks_at <= cx.now {
+        let is_first_in_a_while =
+            binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > PROBLEM_TTL);
+        binary.last_ignored_at = Some(cx.now);
+        if binary.next_request_at <= cx.now {
             // The node may have been restarted with another binary, whose introduction was lost.
-            binary.asks_at = cx.now + cx.election_timeout();
+            binary.next_request_at = cx.now + cx.election_timeout();
             self.send_introduction(cx, from, true);
         }
-        if is_news && cx.raft.is_some() {
+        if is_first_in_a_while && cx.raft.is_some() {
             self.report_other_machine(cx);
         }
         true
@@ -227,7 +248,7 @@ impl BinaryVersions {
 
     /// Returns whether this founder ignores a message of another one, because it does not know its initial state yet.
     fn awaits_introduction(&mut self, cx: &mut Context, from: NodeId) -> bool {
-        if self.initial(cx).is_none() || self.unintroduced.len() >= NODES_MAX {
+        if self.initial_state_hash(cx).is_none() || self.unintroduced.len() >= NODES_MAX {
             return false;
         }
         let ignored = self.unintroduced.entry(from).or_default();
@@ -240,10 +261,14 @@ impl BinaryVersions {
     }
 
     /// Returns whether another founder has another initial state. Binaries that lack version 1 may encode it differently.
-    fn begins_otherwise(&self, cx: &Context, binary: &PeerBinary) -> bool {
+    fn has_other_initial_state(&self, cx: &Context, binary: &PeerBinary) -> bool {
         let has_first = |rules: &Rules| rules.versions().contains(&1);
         let is_comparable = binary.rules == self.own || (has_first(&binary.rules) && has_first(&self.own));
-        is_comparable && self.initial(cx).zip(binary.initial).is_some_and(|(ours, theirs)| ours != theirs)
+        is_comparable
+            && self
+                .initial_state_hash(cx)
+                .zip(binary.initial_state_hash)
+                .is_some_and(|(ours, theirs)| ours != theirs)
     }
 
     fn report_other_machine(&self, cx: &mut Context) {
@@ -254,14 +279,14 @@ impl BinaryVersions {
 
     /// Returns the message for operators about a node with another state machine, if there is one.
     pub(in crate::node) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
-        let is_recent = |at: Instant| cx.now.saturating_since(at) <= MEMORY;
+        let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
         // A node without a cluster waits for this one, which does not answer.
         let is_problem = |binary: &PeerBinary| {
             !binary.rules.is_same_machine(&self.own)
-                && (cx.raft.is_none() || binary.ignored.is_some_and(is_recent))
+                && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
         };
         let Some((peer, binary)) = self.known.iter().find(|(_, binary)| is_problem(binary)) else {
-            let (peer, _) = self.known.iter().find(|(_, binary)| self.begins_otherwise(cx, binary))?;
+            let (peer, _) = self.known.iter().find(|(_, binary)| self.has_other_initial_state(cx, binary))?;
             let reason = "the initial states of the two state machines differ: start all founders with the same state, \
                           and import data with commands";
             return Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() });
@@ -271,7 +296,7 @@ impl BinaryVersions {
     }
 
     /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
-    pub(in crate::node) fn objection_to_binary(
+    pub(in crate::node) fn check_joiner_binary(
         &self,
         cx: &mut Context,
         node: NodeId,
@@ -283,7 +308,7 @@ impl BinaryVersions {
             self.send_introduction(cx, node, true);
             return None;
         };
-        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.ordered);
+        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended);
         let verdict = if binary.rules.is_same_machine(&self.own) {
             in_force.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
@@ -321,7 +346,7 @@ impl BinaryVersions {
             if cx.last_index() == before {
                 return;
             }
-            self.ordered = Some(version);
+            self.last_appended = Some(version);
             cx.access.activation = cx.last_index();
         }
     }
@@ -361,12 +386,12 @@ impl BinaryVersions {
         if !awaits_first_command(cx) || *self.own.versions().end() == 1 {
             return false;
         }
-        let last = self.ordered.as_ref().or(cx.cluster_state.rules());
+        let last = self.last_appended.as_ref().or(cx.cluster_state.rules());
         let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
         let is_recent =
             |(since, _): (Instant, _)| cx.now < since + cx.election_timeout() * FIRST_VERSION_FACTOR;
         let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
-        has_next && may_activate && cx.leads_since.is_some_and(is_recent)
+        has_next && may_activate && cx.leadership_start.is_some_and(is_recent)
     }
 
     /// Checks that this binary supports the version that was active when a snapshot was taken.
@@ -385,7 +410,7 @@ impl Part for BinaryVersions {
         let has_next = cx.leads()
             && cx.metadata().feature_level() >= MACHINE_VERSIONS
             && self.own.is_ahead_of(cx.cluster_state.rules());
-        has_next.then_some(self.looks_at)
+        has_next.then_some(self.next_check_at)
     }
 
     /// Puts the next version into force if all members support it, or asks those of which it is not known.
@@ -394,7 +419,7 @@ impl Part for BinaryVersions {
             return;
         }
         let is_urgent = self.is_choosing_first_version(cx);
-        self.looks_at =
+        self.next_check_at =
             cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout() };
         // While a node is added, it must not miss the step.
         if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
@@ -412,9 +437,9 @@ impl Part for BinaryVersions {
     }
 
     /// Forgets the version that this node appended during an earlier leadership.
-    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
-        self.looks_at = cx.now;
-        self.ordered = None;
+    fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
+        self.next_check_at = cx.now;
+        self.last_appended = None;
     }
 }
 

@@ -299,13 +299,13 @@ fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
         boot: BootId::new(1),
         rules: store(latest).rules,
         initial_state: None,
-        asks: false,
+        wants_reply: false,
     };
     for node in (2..).take(NODES_MAX + 1) {
-        versions.meet(&mut cx, id(node), introduction(1));
+        versions.handle_introduction(&mut cx, id(node), introduction(1));
     }
     assert_eq!(versions.known.len(), NODES_MAX);
-    versions.meet(&mut cx, id(2), introduction(2));
+    versions.handle_introduction(&mut cx, id(2), introduction(2));
     assert_eq!(versions.rules_of(&cx, id(2)), Some(&store(2).rules));
 }
 

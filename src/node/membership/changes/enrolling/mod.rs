@@ -2,12 +2,12 @@
 //!
 //! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
 //! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining
-//! node has caught up and the former member has been silent for [`silence`], one joint change promotes the joining node
+//! node has caught up and the former member has been silent for [`retirement_delay`], one joint change promotes the joining node
 //! and removes the former member. Promoting it earlier would enlarge the quorum while a voter is down. The controller
 //! then moves the replicas, and the admission stays open until the joining node has them.
 //!
 //! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
-//! member. A former member that responds again for [`silence`] is not replaced, and the joining node becomes an
+//! member. A former member that responds again for [`retirement_delay`] is not replaced, and the joining node becomes an
 //! additional member. A replacement stays open until one of these has happened, or until the joining node is removed.
 
 use core::time::Duration;
@@ -30,15 +30,15 @@ use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 
 /// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
-const SILENCE_MILLIS: usize = 30_000;
+const RETIREMENT_DELAY_MILLIS: usize = 30_000;
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
 const TICK: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the time for which this leader must not have heard a member that is to be retired.
-pub(super) fn silence() -> Duration {
-    Duration::from_millis(to_u64(Knob::ReplacementMillis.or(SILENCE_MILLIS)))
+pub(super) fn retirement_delay() -> Duration {
+    Duration::from_millis(to_u64(Knob::ReplacementMillis.or(RETIREMENT_DELAY_MILLIS)))
 }
 
 /// Answers a member or an operator. `active` has the members that this leader has heard recently.
@@ -62,7 +62,7 @@ pub(in crate::node) fn answer_enrollment(
                 .filter(|(node, open)| open.certificate.is_none() && !cx.is_revoked_outsider(**node));
             Ok(EnrollmentResponse::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
-        EnrollmentRequest::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
+        EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
         EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
         _ if !cx.leads() => return cx.reject(cx.not_leader()),
         _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(EnrollmentResponse::Pending),
@@ -73,44 +73,44 @@ pub(in crate::node) fn answer_enrollment(
         }
         EnrollmentRequest::Change(change) => enroll(cx, change),
         EnrollmentRequest::Admit(_) if cx.has_access_control() => Ok(EnrollmentResponse::NeedsProof),
-        EnrollmentRequest::AdmitProved(newcomer, proof) if !newcomer.is_proved_by(&proof) => {
+        EnrollmentRequest::AdmitProved(joiner, proof) if !joiner.is_proved_by(&proof) => {
             Err(JoinRefusal::Forged)
         }
-        EnrollmentRequest::Admit(newcomer) | EnrollmentRequest::AdmitProved(newcomer, _) => {
-            admit_newcomer(cx, active, newcomer)
+        EnrollmentRequest::Admit(joiner) | EnrollmentRequest::AdmitProved(joiner, _) => {
+            admit_joiner(cx, active, joiner)
         }
     };
     cx.node_reply(&NodeReply::Enrollment(&answer.unwrap_or_else(EnrollmentResponse::Refused)))
 }
 
 /// Checks that a joining node may apply. Returns its ID if it has been admitted before.
-fn check_newcomer(cx: &Context, newcomer: &JoiningNode) -> Result<Option<NodeId>, JoinRefusal> {
+fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<Option<NodeId>, JoinRefusal> {
     let enrollment = cx.cluster_state.enrollment();
-    match enrollment.admission_of(newcomer) {
+    match enrollment.admission_of(joiner) {
         None if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
-        None => enrollment.check_token(cx.cluster_time().elapsed(), &newcomer.token).map(|()| None),
+        None => enrollment.check_token(cx.cluster_time().elapsed(), &joiner.token).map(|()| None),
         Some((node, _)) if cx.was_ever_member(*node) => Err(JoinRefusal::KeyUsed(*node)),
         Some((node, _)) => Ok(Some(*node)),
     }
 }
 
 /// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
-fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
+fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let members = || {
         let all = cx.membership().into_iter();
         all.flat_map(|members| members.members().chain(members.suspended().keys().copied()))
     };
     let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
-    let earlier = enrollment.admission_of(newcomer).map(|(node, _)| *node);
+    let earlier = enrollment.admission_of(joiner).map(|(node, _)| *node);
     let named: BTreeSet<NodeId> =
-        newcomer.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
+        joiner.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
     let earlier_here =
-        enrollment.admissions.iter().filter(|(_, open)| open.newcomer.address == newcomer.address);
+        enrollment.admissions.iter().filter(|(_, open)| open.newcomer.address == joiner.address);
     let inherited: BTreeSet<NodeId> =
         earlier_here.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
     let is_former = |member: &NodeId| match cx.address_of(*member) {
-        Some(address) => named.contains(member) || address == newcomer.address,
+        Some(address) => named.contains(member) || address == joiner.address,
         // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
         None if named.is_empty() => inherited.contains(member),
         None => named.contains(member),
@@ -126,65 +126,68 @@ fn formers(cx: &Context, newcomer: &JoiningNode) -> BTreeSet<NodeId> {
     }
 }
 
-fn preview(cx: &Context, newcomer: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
-    let earlier = check_newcomer(cx, newcomer)?;
+fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
+    let earlier = check_joiner(cx, joiner)?;
     let enrollment = cx.cluster_state.enrollment();
-    let formers = formers(cx, newcomer);
-    let named = newcomer.replaces.filter(|named| Some(*named) != earlier);
+    let replaced_members = replaced_members(cx, joiner);
+    let named = joiner.replaces.filter(|named| Some(*named) != earlier);
     if let Some(unknown) = named.filter(|named| !cx.was_ever_member(*named) && Some(*named) > enrollment.last)
     {
         return Err(JoinRefusal::NoSuchNode(unknown));
     }
-    if let Some((node, open)) = enrollment.admission_of(newcomer)
+    if let Some((node, open)) = enrollment.admission_of(joiner)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
-        let is_added = |named| cx.is_member(named) && !formers.contains(&named);
-        if open.newcomer.address != newcomer.address || named.is_some_and(is_added) {
+        let is_added = |named| cx.is_member(named) && !replaced_members.contains(&named);
+        if open.newcomer.address != joiner.address || named.is_some_and(is_added) {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
     // A standby that has replaced a voter is still listed as a standby.
-    let former = formers.last().map(|node| ReplacedMember {
+    let former = replaced_members.last().map(|node| ReplacedMember {
         node: *node,
-        votes: cx.is_voter(*node) || cx.listed(*node).is_none_or(|listing| listing.votes),
+        votes: cx.is_voter(*node) || cx.member_record(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
     Ok(EnrollmentResponse::Preview(former))
 }
 
-fn admit_newcomer(
+fn admit_joiner(
     cx: &mut Context,
     active: &BTreeSet<NodeId>,
-    mut newcomer: JoiningNode,
+    mut joiner: JoiningNode,
 ) -> Result<EnrollmentResponse, JoinRefusal> {
     let enrollment = cx.cluster_state.enrollment();
     let directory = cx.cluster_state.directory();
     let membership = cx.membership().expect("only a leader admits a node");
-    let earlier =
-        check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
-    let formers = formers(cx, &newcomer);
-    newcomer.replaces = formers.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
+    let earlier = check_joiner(cx, &joiner)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
+    let replaced_members = replaced_members(cx, &joiner);
+    joiner.replaces =
+        replaced_members.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
     if let Some((node, open)) = earlier {
-        newcomer.token = open.newcomer.token;
-        if open.newcomer == newcomer || cx.metadata().feature_level() < ADMISSION_UPDATES {
+        joiner.token = open.newcomer.token;
+        if open.newcomer == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
             return Ok(EnrollmentResponse::Admitted(node, open.certificate.clone(), addresses.collect()));
         }
     }
-    if let Some(running) = active.intersection(&formers).next() {
+    if let Some(running) = active.intersection(&replaced_members).next() {
         return Err(JoinRefusal::StillAnswers(*running));
     }
     if let Some((node, _)) = earlier {
-        return enroll(cx, Change::Amend(node, newcomer));
+        return enroll(cx, Change::Amend(node, joiner));
     }
-    let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
-    let known =
-        membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
+    let departed = membership.removed().iter().chain(membership.suspended().keys()).copied();
+    let known = membership
+        .members()
+        .chain(departed)
+        .chain(directory.iter().map(|(node, _)| node))
+        .chain(enrollment.last);
     let last = known.max().max(last_id_before(cx.applied));
     let later = core::iter::successors(last, |last| NodeId::new(last.value().checked_add(1)?));
     let next = later.skip(1).find(|node| !cx.is_revoked_outsider(*node));
     let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
-    enroll(cx, Change::Admit(node, newcomer))
+    enroll(cx, Change::Admit(node, joiner))
 }
 
 /// Returns the open admissions that are neither complete nor cancelled.
@@ -214,12 +217,12 @@ fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRe
         return Ok(EnrollmentResponse::Done);
     }
     cx.handle_raft(raft::Input::Note(ControlEntry::Enroll(Box::new(change)).seal(now)));
-    cx.decided_at = cx.last_index();
+    cx.last_decision_index = cx.last_index();
     Ok(EnrollmentResponse::Pending)
 }
 
 /// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last
-/// [`silence`].
+/// [`retirement_delay`].
 pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;
@@ -276,8 +279,8 @@ pub(in crate::node) fn superseded(cx: &Context) -> BTreeSet<NodeId> {
         return BTreeSet::new();
     };
     let arrived = enrollment.admissions.keys().filter(|node| membership.contains(**node));
-    let formers = arrived.flat_map(|node| enrollment.predecessors(*node));
-    formers.filter(|former| membership.learners().contains(former)).collect()
+    let replaced_members = arrived.flat_map(|node| enrollment.predecessors(*node));
+    replaced_members.filter(|former| membership.learners().contains(former)).collect()
 }
 
 /// Returns whether the log has a valid token or an open admission.

@@ -133,10 +133,10 @@ fn member_is_replaced_only_after_silence_timeout() {
     cluster.pass(SECOND * 3);
     assert_eq!(admit(&mut cluster, 1, former.value()), Ok(4));
     cluster.start(4, KeyValue::default()).unwrap();
-    cluster.pass(silence() / 2);
+    cluster.pass(retirement_delay() / 2);
     assert_eq!(voters(&cluster), [1, 2, 3], "a fourth voter would raise the quorum while one is dead");
     assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::PredecessorVotes(former)));
-    cluster.pass(silence());
+    cluster.pass(retirement_delay());
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(voters(&cluster).contains(&4));
     assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&former));
@@ -174,7 +174,7 @@ fn admission_is_corrected_until_its_node_has_started() {
     cluster.start(4, KeyValue::default()).unwrap();
     cluster.pass(SECOND * 5);
     assert_eq!(admit(&mut cluster, 1, 7), Err(EnrollmentResponse::Refused(JoinRefusal::KeyUsed(id(4)))));
-    cluster.pass(silence() * 2);
+    cluster.pass(retirement_delay() * 2);
     assert_eq!((voters(&cluster), pending(&cluster)), (vec![1, 5 - former, 4], vec![]));
 }
 
@@ -183,9 +183,9 @@ fn losing_joining_node_keeps_quorum_and_next_one_replaces_both() {
     let mut cluster = with_token();
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
-    cluster.pass(silence() / 3);
+    cluster.pass(retirement_delay() / 3);
     cluster.stop(4);
-    cluster.pass(silence() * 2);
+    cluster.pass(retirement_delay() * 2);
     cluster.execute("two of three voters are up");
     assert_eq!(admit(&mut cluster, 2, 4), Ok(5));
     cluster.start(5, KeyValue::default()).unwrap();
@@ -204,9 +204,9 @@ fn joining_node_becomes_ready_if_predecessor_returns_permanently() {
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
     cluster.start(former, KeyValue::default()).unwrap();
-    cluster.pass(silence() / 2);
+    cluster.pass(retirement_delay() / 2);
     assert_eq!(voters(&cluster), [1, 2, 3], "it may fail again");
-    cluster.pass(silence());
+    cluster.pass(retirement_delay());
     assert_eq!((voters(&cluster), cluster.nodes[&4].health().ready), (vec![1, 2, 3, 4], Ok(())));
 }
 
@@ -218,7 +218,7 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     for node in [former, 4] {
         start_with_replicas(&mut cluster, node);
     }
-    cluster.pass(silence() * 2);
+    cluster.pass(retirement_delay() * 2);
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(cluster.nodes[&4].core.cx.cluster_state.enrollment().admissions.is_empty());
 }
@@ -243,7 +243,7 @@ fn with_replicas() -> Cluster<KeyValue> {
     create_topic(&mut cluster, "orders", &[1, 2, 3]);
     let (partition, _) = cluster.nodes[&cluster.leader()].metadata().all_partitions().next().unwrap();
     let records = encode(&[Record { key: None, value: "tea".into() }]);
-    let produce = Produce { acks: Acks::All, timeout: silence(), count: 1, stamp: None, records };
+    let produce = Produce { acks: Acks::All, timeout: retirement_delay(), count: 1, stamp: None, records };
     let ask = PartitionRequest::Produce(produce);
     cluster.pass(SECOND);
     let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
@@ -256,12 +256,12 @@ fn with_replicas() -> Cluster<KeyValue> {
 fn assert_takes_over(cluster: &mut Cluster<KeyValue>, former: u64) {
     start_with_replicas(cluster, 4);
     cluster.loses = Box::new(|to, message| to == 4 && message.lane() == Lane::Records);
-    cluster.pass(silence() * 2);
+    cluster.pass(retirement_delay() * 2);
     assert!(voters(cluster).contains(&4));
     let readiness: Vec<_> = cluster.nodes.values().map(|node| node.health().ready).collect();
     assert_eq!(readiness, [Ok(()), Ok(()), Err(NotReady::TakingOver(id(former)))]);
     cluster.loses = Box::new(|_, _| false);
-    cluster.pass(silence());
+    cluster.pass(retirement_delay());
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     let mut partitions = cluster.nodes[&4].metadata().all_partitions();
     assert_eq!(partitions.next().unwrap().1.in_sync, [id(1), id(5 - former), id(4)]);
@@ -341,7 +341,7 @@ fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
     let former = if cluster.leader() == 3 { 2 } else { 3 };
     cluster.stop(former);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(former))]));
-    cluster.pass(silence());
+    cluster.pass(retirement_delay());
     for node in cluster.nodes.values() {
         assert_eq!(node.health().ready, Ok(()));
     }
@@ -402,11 +402,11 @@ fn next_node_at_the_address_of_a_lost_joining_node_replaces_its_unlisted_predece
     let node = leader_with_admission(ADMISSION_UPDATES);
     assert_eq!(node.core.cx.address_of(id(2)), None);
     let next = JoiningNode { key: [9; 32], replaces: None, ..successor_of(2) };
-    assert_eq!(formers(&node.core.cx, &next), BTreeSet::from([id(2)]));
+    assert_eq!(replaced_members(&node.core.cx, &next), BTreeSet::from([id(2)]));
     let naming_another = JoiningNode { replaces: Some(id(1)), ..next.clone() };
-    assert_eq!(formers(&node.core.cx, &naming_another), BTreeSet::from([id(1)]));
+    assert_eq!(replaced_members(&node.core.cx, &naming_another), BTreeSet::from([id(1)]));
     let elsewhere = JoiningNode { address: "node8:9093".parse().unwrap(), ..next };
-    assert_eq!(formers(&node.core.cx, &elsewhere), BTreeSet::new());
+    assert_eq!(replaced_members(&node.core.cx, &elsewhere), BTreeSet::new());
 }
 
 /// Node 1 of two, which leads at this feature level and has admitted node 3 in place of node 2.
@@ -423,7 +423,8 @@ fn leader_with_admission(level: u16) -> Node<KeyValue> {
 /// Reviews the admissions every hour for two days of cluster time, in which no member is steady.
 fn review_for_two_days(node: &mut Node<KeyValue>) {
     for _ in 0..48 {
-        node.core.cx.leads_since = Some((node.core.cx.now, node.core.cx.cluster_time().after(SECOND * 3600)));
+        node.core.cx.leadership_start =
+            Some((node.core.cx.now, node.core.cx.cluster_time().after(SECOND * 3600)));
         review_enrollment(&mut node.core.cx, &BTreeSet::new());
         commit(node);
     }
@@ -468,7 +469,7 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
 #[test]
 fn successor_inherits_the_vote_of_a_promoted_standby() {
     let mut node = leader_with_admission(ADMISSION_UPDATES);
-    let mut listing = node.core.cx.listing();
+    let mut listing = node.core.cx.own_member_record();
     listing.votes = false;
     crate::node::membership::join::record_listing(&mut node.core.cx, id(2), listing);
     commit(&mut node);

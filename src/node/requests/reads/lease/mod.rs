@@ -44,21 +44,21 @@ use crate::raft::TICK;
 pub(in crate::node) struct Lease {
     /// Term in which the node leads.
     pub(in crate::node) term: Term,
-    pub(super) ends: Instant,
+    pub(super) expires_at: Instant,
 }
 
 /// Returns the lease that a round gives to this leader if the round begins now. `None` if the leader may have no
 /// lease.
 pub(super) fn next_lease(cx: &Context) -> Option<Lease> {
-    let term = cx.standing()?.term;
+    let term = cx.soft_state()?.term;
     let is_allowed = cx.config.limits.lease_reads && voters_keep_promises(cx);
-    let ends = cx.now + length(cx.config.timing.election_timeout.start);
-    is_allowed.then_some(Lease { term, ends })
+    let expires_at = cx.now + length(cx.config.timing.election_timeout.start);
+    is_allowed.then_some(Lease { term, expires_at })
 }
 
-/// Returns whether a lease that ends after `left` should be renewed.
-pub(super) fn is_renewal_due(cx: &Context, left: Duration) -> bool {
-    left < length(cx.config.timing.election_timeout.start) / 2
+/// Returns whether a lease that ends after `remaining` should be renewed.
+pub(super) fn is_renewal_due(cx: &Context, remaining: Duration) -> bool {
+    remaining < length(cx.config.timing.election_timeout.start) / 2
 }
 
 /// Returns the length of a lease. Zero if the shortest election timeout is too short for one.

@@ -16,7 +16,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
 
 /// Time without a retry after which a proposal loses its turn. A client pauses for at most 60 ms.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Time for which a proposal must have been retried before a slot is kept for it.
 const STARVES_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of proposals that are remembered. The others get a place when these have had their turns.
@@ -24,34 +24,34 @@ const WAITING_MAX: usize = 64;
 
 /// The proposals that were rejected for lack of room.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Turns {
-    /// Times of the first and the last rejection, by the [number](identify) of the proposal.
+pub(in crate::node) struct Fairness {
+    /// Times of the first and the last rejection, by the [number](retry_key) of the proposal.
     waiting: SortedMap<u64, (Instant, Instant)>,
 }
 
-impl Turns {
+impl Fairness {
     /// Returns whether a proposal may take one of the `free` slots.
     pub(in crate::node) fn admit(&mut self, now: Instant, free: usize, proposal: &Proposal) -> bool {
         if free > 1 && self.waiting.is_empty() {
             return true;
         }
-        self.waiting.retain(|_, (_, last)| now < *last + SILENCE_MAX);
-        let own = identify(proposal);
+        self.waiting.retain(|_, (_, last)| now < *last + RETRY_INTERVAL_MAX);
+        let key = retry_key(proposal);
         let starving = self.waiting.iter().filter(|(_, (first, last))| *first + STARVES_AFTER <= *last);
         let next = starving.min_by_key(|(_, (first, _))| *first).map(|(hash, _)| *hash);
-        if free > 1 || (free == 1 && next.is_none_or(|next| next == own)) {
-            self.waiting.remove(&own);
+        if free > 1 || (free == 1 && next.is_none_or(|next| next == key)) {
+            self.waiting.remove(&key);
             return true;
         }
-        if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&own) {
-            self.waiting.entry(own).or_insert((now, now)).1 = now;
+        if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&key) {
+            self.waiting.entry(key).or_insert((now, now)).1 = now;
         }
         false
     }
 }
 
 /// Returns a number that all retries of a proposal share.
-fn identify(proposal: &Proposal) -> u64 {
+fn retry_key(proposal: &Proposal) -> u64 {
     match proposal {
         Proposal::Once { ticket, .. } => xxh3_64(&codec::encode(&(ticket.session, ticket.number))),
         // A flight recording keeps only the length of a command. Those without a session share their turns.
@@ -65,20 +65,26 @@ fn identify(proposal: &Proposal) -> u64 {
 mod tests {
     use super::*;
 
-    fn admit(turns: &mut Turns, millis: u64, free: usize, command: &'static str) -> bool {
-        turns.admit(Instant::ORIGIN + Duration::from_millis(millis), free, &Proposal::Command(command.into()))
+    fn admit(fairness: &mut Fairness, millis: u64, free: usize, command: &'static str) -> bool {
+        fairness.admit(
+            Instant::ORIGIN + Duration::from_millis(millis),
+            free,
+            &Proposal::Command(command.into()),
+        )
     }
 
     #[test]
     fn last_slot_waits_for_the_proposal_that_is_retried_longest_until_it_falls_silent() {
-        let turns = &mut Turns::default();
+        let fairness = &mut Fairness::default();
         for (millis, command) in [(0, "first"), (10, "second"), (300, "first"), (310, "second")] {
-            assert!(!admit(turns, millis, 0, command));
+            assert!(!admit(fairness, millis, 0, command));
         }
         assert!(
-            admit(turns, 320, 2, "new") && !admit(turns, 330, 1, "new") && !admit(turns, 340, 1, "second")
+            admit(fairness, 320, 2, "new")
+                && !admit(fairness, 330, 1, "new")
+                && !admit(fairness, 340, 1, "second")
         );
-        assert!(admit(turns, 350, 1, "first"));
-        assert!(!admit(turns, 830, 1, "new") && admit(turns, 840, 1, "new"));
+        assert!(admit(fairness, 350, 1, "first"));
+        assert!(!admit(fairness, 830, 1, "new") && admit(fairness, 840, 1, "new"));
     }
 }

@@ -40,7 +40,7 @@ impl StoreMaintenance {
 
 /// The schedule of [`Storage::tidy`](crate::node::Storage::tidy).
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tidying {
+pub(super) struct MaintenanceSchedule {
     /// Whether the store has had nothing to do since its last change.
     is_tidy: bool,
     /// Whether the driver has the schedule.
@@ -50,13 +50,13 @@ pub(super) struct Tidying {
     idle_since: Instant,
 }
 
-impl Tidying {
-    pub(super) fn note_begun(&mut self) {
+impl MaintenanceSchedule {
+    pub(super) fn on_task_started(&mut self) {
         self.running += 1;
     }
 
     /// Notes the end of a task, which may have found out whether the store is tidy.
-    pub(super) fn note_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
+    pub(super) fn on_task_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
         self.running -= 1;
         self.idle_since = now;
         self.is_tidy = is_tidy.unwrap_or(self.is_tidy);
