@@ -98,8 +98,8 @@ impl Lease {
     /// Renamed to [`Lease::with_timeout`].
     #[deprecated(since = "0.1.3", note = "renamed to `with_timeout`")]
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Lease {
-        self.with_timeout(patience)
+    pub fn with_patience(&self, timeout: Duration) -> Lease {
+        self.with_timeout(timeout)
     }
 
     /// Renamed to [`Lease::set_description`].

@@ -38,7 +38,7 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn policy(&self) -> Result<Policy, AccessError> {
-        let reply = self.carry_out(Request::policy).await?;
+        let reply = self.call(Request::policy).await?;
         let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
     }
@@ -49,7 +49,7 @@ impl Client {
     ///
     /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
     pub async fn own_grants(&self) -> Result<Option<Vec<Grant>>, ClientError> {
-        let (_, answer) = self.ask_about_access(AccessQuery::OwnGrants).await?;
+        let (_, answer) = self.query_access(AccessQuery::OwnGrants).await?;
         let AccessAnswer::OwnGrants(grants) = answer else { return Err(ClientError::unexpected(&answer)) };
         Ok(grants)
     }
@@ -62,22 +62,22 @@ impl Client {
     ///
     /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on one before 0.1.4.
     pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for address in
             self.members_of_any_node().await?.members.into_iter().filter_map(|member| member.address)
         {
             let client = self.with_timeout(MEMBER_TIMEOUT);
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
-            asked.spawn(async move { client.request(&address, request.into()).await });
+            requests.spawn(async move { client.request(&address, request.into()).await });
         }
         let mut result = Ok(false);
-        while let Some(answered) = asked.join_next().await {
+        while let Some(answered) = requests.join_next().await {
             match answered {
                 Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
                 Ok(Ok(reply @ Reply::Answer { .. })) => match reply.node_answer() {
                     Some(AccessAnswer::HasSeen(true)) => return Ok(true),
                     Some(_) => {}
-                    None => result = Err(outdated()),
+                    None => result = Err(not_upgraded()),
                 },
                 Ok(_) | Err(_) => {}
             }
@@ -86,13 +86,13 @@ impl Client {
     }
 
     /// Returns the answer to a query, with the index that the node had applied.
-    pub(super) async fn ask_about_access(
+    pub(super) async fn query_access(
         &self,
         query: AccessQuery,
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
-        let reply = self.carry_out(|| NodeRequest::Access(query.clone()).into()).await?;
+        let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        Ok((applied, reply.access_answer().ok_or_else(outdated)?))
+        Ok((applied, reply.access_answer().ok_or_else(not_upgraded)?))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -176,7 +176,7 @@ impl Client {
     /// Sends a request that appends an entry of this feature level.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     pub(super) async fn change_access(&self, level: u16, request: Request) -> Result<(), AccessError> {
-        match self.carry_out(|| request.clone()).await? {
+        match self.call(|| request.clone()).await? {
             Reply::Done { .. } => Ok(()),
             // An earlier release passes the request to its state machine.
             reply @ Reply::Answer { .. } => {
@@ -187,6 +187,6 @@ impl Client {
     }
 }
 
-fn outdated() -> ClientError {
+fn not_upgraded() -> ClientError {
     ClientError::NotUpgraded("it needs release 0.1.4 on all nodes".to_owned())
 }

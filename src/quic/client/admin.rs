@@ -18,7 +18,7 @@ use crate::quic::{Client, ClientError};
 use crate::raft::{ChangeError, Step};
 
 /// Interval between two checks whether a change has taken effect.
-const INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between two attempts to remove a node with the only copy of a partition. The audit log has each of them.
 const ONLY_COPY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -34,7 +34,7 @@ impl Client {
     ///
     /// Returns [`ClientError::Unavailable`] if no node answers before the timeout.
     pub async fn members(&self) -> Result<Members, ClientError> {
-        let deadline = Instant::now() + self.patience();
+        let deadline = Instant::now() + self.request_timeout();
         loop {
             // Any node answers and names the leader. Only the leader knows the progress of the others.
             let members = self.members_of_any_node().await?;
@@ -44,7 +44,7 @@ impl Client {
             }
             let leader = members.members.iter().find(|member| Some(member.node) == members.leader);
             self.prefer(leader.and_then(|leader| leader.address.clone()));
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -54,7 +54,7 @@ impl Client {
     ///
     /// Fails like [`Client::members`].
     pub async fn members_of_any_node(&self) -> Result<Members, ClientError> {
-        match self.carry_out(|| Request::Members).await? {
+        match self.call(|| Request::Members).await? {
             Reply::Members(members) => Ok(*members),
             other => Err(ClientError::unexpected(&other)),
         }
@@ -108,7 +108,7 @@ impl Client {
             return Ok(to);
         }
         let client = self.begin_operation().await?;
-        let leader = match client.carry_out(|| Request::HandOver { to }).await? {
+        let leader = match client.call(|| Request::HandOver { to }).await? {
             // The leader has stepped down without hearing of a successor.
             Reply::HandedOver { leader: None } => client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
@@ -131,35 +131,37 @@ impl Client {
         is_done: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
         let client = self.begin_operation().await?;
-        let deadline = Instant::now() + self.patience();
+        let deadline = Instant::now() + self.request_timeout();
         loop {
             let before = client.members().await?;
             if is_done(&before) {
                 return Ok(before);
             }
-            let refused = match client.carry_out(&request).await {
+            let rejected = match client.call(&request).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
             // `OnlyCopy` can be transient, because the leader mistakes a node that has just stopped for a running one.
-            let passes = matches!(
-                refused,
+            let is_transient = matches!(
+                rejected,
                 None | Some(
                     Rejection::Change(ChangeError::UnderWay)
                         | Rejection::NotCaughtUp(_)
                         | Rejection::OnlyCopy(_)
                 )
             );
-            let now = client.members().await?;
-            if is_done(&now) {
-                return Ok(now);
+            let after = client.members().await?;
+            if is_done(&after) {
+                return Ok(after);
             }
-            match refused {
-                Some(rejection) if !passes || Instant::now() >= deadline => return Err(rejection.into()),
+            match rejected {
+                Some(rejection) if !is_transient || Instant::now() >= deadline => {
+                    return Err(rejection.into());
+                }
                 Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_INTERVAL).await,
-                _ => sleep(INTERVAL).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -173,7 +175,7 @@ impl Client {
     ///
     /// Fails like [`Client::raise_feature_level_to`].
     pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
-        self.refuse_from(Stage::Stopping).await?;
+        self.fail_if_reached(Stage::Stopping).await?;
         if self.shared.has_transactions.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -210,12 +212,12 @@ impl Client {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
     async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
-        let deadline = Instant::now() + self.patience();
+        let deadline = Instant::now() + self.request_timeout();
         let mut unknown = None;
         loop {
             let command = Box::new(Command::SetFeatureLevel { from, to });
             let request = || Request::Propose(Proposal::Metadata(command.clone()));
-            let refusal = match self.carry_out(request).await {
+            let refusal = match self.call(request).await {
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
                     Ok(_) => return Ok(()),
                     Err(refusal) => refusal,

@@ -117,7 +117,7 @@ impl Cluster for Client {
     }
 
     fn patience(&self) -> Duration {
-        Client::patience(self)
+        Client::request_timeout(self)
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {

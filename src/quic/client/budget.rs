@@ -14,7 +14,7 @@ use crate::base::knobs::Knob;
 use crate::base::primitives::{lock, saturating_u32, to_usize};
 
 /// Size of the budget in bytes.
-const BYTES: usize = 32 * 1024 * 1024;
+const BUDGET_BYTES: usize = 32 * 1024 * 1024;
 /// Smallest and largest size of a read in bytes. A single batch may exceed it.
 const READ_BYTES_MIN: u32 = 16 * 1024;
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
@@ -37,9 +37,9 @@ struct Share {
     held: AtomicUsize,
     is_overdrawn: AtomicBool,
     /// Memory of the largest recent read.
-    recent: AtomicUsize,
+    recent_read_bytes: AtomicUsize,
     /// The queue of the reads that wait for room.
-    turn: tokio::sync::Mutex<()>,
+    waiters: tokio::sync::Mutex<()>,
     has_shrunk: Notify,
 }
 
@@ -52,14 +52,15 @@ pub struct Reservation {
 
 impl Budget {
     pub(super) fn share(&self, partitions: u32) -> MemoryShare {
-        let read_bytes = (saturating_u32(BYTES) / partitions.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let read_bytes =
+            (saturating_u32(BUDGET_BYTES) / partitions.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         MemoryShare(Arc::new(Share {
             budget: self.clone(),
             read_bytes,
             held: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
-            recent: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
-            turn: tokio::sync::Mutex::default(),
+            recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
+            waiters: tokio::sync::Mutex::default(),
             has_shrunk: Notify::new(),
         }))
     }
@@ -72,23 +73,23 @@ impl MemoryShare {
 
     /// Returns the memory that the read of an unknown partition is expected to take.
     pub(super) fn expected(&self) -> usize {
-        self.0.recent.load(Relaxed).max(to_usize(READ_BYTES_MIN))
+        self.0.recent_read_bytes.load(Relaxed).max(to_usize(READ_BYTES_MIN))
     }
 
     /// Records the memory that a read has taken. The estimate decays by an eighth with each smaller read.
-    pub(super) fn note_read(&self, bytes: usize) {
-        self.0.recent.store(bytes.max(self.0.recent.load(Relaxed) / 8 * 7), Relaxed);
+    pub(super) fn record_read(&self, bytes: usize) {
+        self.0.recent_read_bytes.store(bytes.max(self.0.recent_read_bytes.load(Relaxed) / 8 * 7), Relaxed);
     }
 
-    fn nothing(&self) -> Reservation {
+    fn empty_reservation(&self) -> Reservation {
         Reservation { share: Arc::clone(&self.0), bytes: 0, overdraws: false }
     }
 
     /// Waits for room, behind the other reads of this share.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
-        let mut reservation = self.nothing();
+        let mut reservation = self.empty_reservation();
         if bytes > 0 {
-            let _guard = self.0.turn.lock().await;
+            let _guard = self.0.waiters.lock().await;
             while !reservation.resize_within(bytes, 1, true) {
                 self.0.has_shrunk.notified().await;
             }
@@ -98,8 +99,8 @@ impl MemoryShare {
 
     /// Reserves room for reading ahead, if there is any that no other read waits for.
     pub(super) fn reserve_ahead(&self, bytes: usize) -> Option<Reservation> {
-        let _guard = self.0.turn.try_lock().ok()?;
-        let mut reservation = self.nothing();
+        let _guard = self.0.waiters.try_lock().ok()?;
+        let mut reservation = self.empty_reservation();
         reservation.resize_within(bytes, 1, false).then_some(reservation)
     }
 }
@@ -111,7 +112,7 @@ impl Reservation {
 
     /// Makes it as large as the records that have arrived. Returns `false` if there is no room for them.
     pub(super) fn resize(&mut self, bytes: usize) -> bool {
-        let is_next = self.share.turn.try_lock().is_ok();
+        let is_next = self.share.waiters.try_lock().is_ok();
         self.resize_within(bytes, ARRIVED_FACTOR, is_next)
     }
 
@@ -121,8 +122,8 @@ impl Reservation {
         let mut used = lock(&self.share.budget.0);
         let total = *used - self.bytes + bytes;
         let held = share.held.load(Relaxed) - self.bytes + bytes;
-        let fits =
-            bytes <= self.bytes || held <= factor * Knob::ReadAheadBytes.or(BYTES).saturating_sub(total);
+        let fits = bytes <= self.bytes
+            || held <= factor * Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(total);
         if !fits && !self.overdraws {
             if !may_overdraw {
                 return false;
@@ -190,7 +191,7 @@ mod tests {
         let budget = Budget::default();
         let share = budget.share(2);
         let mut paused = budget.share(1).reserve(1).await;
-        assert!(paused.resize(BYTES - MIB));
+        assert!(paused.resize(BUDGET_BYTES - MIB));
         let mut trickling = share.reserve(0).await;
         assert!(trickling.resize(100));
         let first = timeout(Duration::from_secs(1), share.reserve(MIB)).await.expect("it may overdraw");

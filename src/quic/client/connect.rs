@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::connections::Connections;
 use super::lifecycle::Lifecycle;
 use super::simulated::SimulatedTransport;
-use super::{Client, ClientConfig, LocalNode, OWN_REQUESTS_MAX, Shared, TIMEOUT_MAX, Wire};
+use super::{Client, ClientConfig, LOCAL_REQUESTS_MAX, LocalNode, Shared, TIMEOUT_MAX, Wire};
 use crate::base::id::PeerName;
 use crate::base::primitives::lock;
 use crate::base::rng::Seed;
@@ -45,7 +45,7 @@ impl Client {
         renewal.add(reloadable);
         let connections =
             Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, renewal.clone());
-        Ok(Client::over(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))
+        Ok(Client::with_wire(Wire::Quic(Box::new(connections)), renewal, config, environment.entropy))
     }
 
     /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
@@ -58,12 +58,12 @@ impl Client {
         seed: Seed,
     ) -> Client {
         let wire = Wire::Simulated(transport, Box::new(credentials));
-        Client::over(wire, CertificateReloader::default(), config, seed)
+        Client::with_wire(wire, CertificateReloader::default(), config, seed)
     }
 
-    fn over(wire: Wire, renewal: CertificateReloader, config: ClientConfig, entropy: Seed) -> Client {
+    fn with_wire(wire: Wire, renewal: CertificateReloader, config: ClientConfig, entropy: Seed) -> Client {
         let shared = Shared {
-            own_node: OnceLock::new(),
+            local_node: OnceLock::new(),
             has_transactions: AtomicBool::new(false),
             has_map: AtomicBool::new(false),
             #[cfg(feature = "config-base")]
@@ -72,12 +72,12 @@ impl Client {
             renewal,
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
-            discovers_at: 0.into(),
+            next_discovery_at: 0.into(),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
             lifecycle: Lifecycle::default(),
         };
-        let patience = config.timeout.min(TIMEOUT_MAX);
-        Client { shared: Arc::new(shared), namespace: Namespace::default(), patience, operation: None }
+        let request_timeout = config.timeout.min(TIMEOUT_MAX);
+        Client { shared: Arc::new(shared), namespace: Namespace::default(), request_timeout, operation: None }
     }
 
     /// Returns a client that adds `prefix`, such as `shop/`, to all of its keys.
@@ -98,7 +98,7 @@ impl Client {
     /// Both clients share their connections, and shut down together.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
-        Client { patience: timeout.min(TIMEOUT_MAX), ..self.clone() }
+        Client { request_timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
     }
 
     /// Makes the client use only nodes that [continue](Lineage::continues) this lineage, on its new connections.
@@ -129,9 +129,9 @@ impl Client {
     /// The client then prefers this node for queries. Only the first call has an effect. The client of a
     /// [`RaftNode`](crate::RaftNode) is already attached.
     pub fn attach(&self, address: PeerName, handle: Handle) {
-        let in_progress = Semaphore::new(OWN_REQUESTS_MAX);
-        let own_node = LocalNode { address: address.clone(), handle, in_progress };
-        if self.shared.own_node.set(own_node).is_ok() {
+        let in_progress = Semaphore::new(LOCAL_REQUESTS_MAX);
+        let local_node = LocalNode { address: address.clone(), handle, in_progress };
+        if self.shared.local_node.set(local_node).is_ok() {
             self.shared.nodes().set_own(address);
         }
     }

@@ -94,8 +94,8 @@ impl Connections {
     }
 
     /// Sends a request on a stream, and waits for its reply.
-    pub(super) async fn ask(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
-        let outcome = stream.ask(request).await;
+    pub(super) async fn request(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
+        let outcome = stream.request(request).await;
         let is_refused = match &outcome {
             Ok(Reply::Rejected(Rejection::Denied(reason))) => DenialKind::of(reason) == DenialKind::Revoked,
             Err(Failure::Refused(_)) => true,

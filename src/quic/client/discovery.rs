@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 impl Client {
     /// Asks a node that has just answered for the members, unless one was asked recently.
     pub(super) fn discover_if_due(&self, now: time::Instant, address: &PeerName) {
-        let next = &self.shared.discovers_at;
+        let next = &self.shared.next_discovery_at;
         let due = next.load(Ordering::Relaxed);
         let after = (now + INTERVAL).as_nanos();
         if now.as_nanos() < due {
@@ -36,7 +36,8 @@ impl Client {
         let address = address.clone();
         spawn(async move {
             let deadline = Instant::now() + INTERVAL;
-            let reply = shared.ask(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
+            let reply =
+                shared.attempt(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
             let Ok(Reply::Members(members)) = reply else { return };
             shared.nodes().set_members(&members);
             if let Wire::Quic(connections) = &shared.wire {

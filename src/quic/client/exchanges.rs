@@ -42,24 +42,24 @@ struct RunningLink {
 /// A channel, and the callers that wait for it.
 pub(super) struct Link {
     state: Mutex<State>,
-    wakes_task: Notify,
+    wake_task: Notify,
 }
 
 struct State {
     channel: Channel,
     callers: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time at which the node has last sent records.
-    progressed: Option<Instant>,
+    last_progress_at: Option<Instant>,
 }
 
 /// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
 pub(super) struct Ticket {
     link: Arc<Link>,
     outcome: oneshot::Receiver<Outcome>,
-    way: Option<RequestPath>,
+    delivery: Option<Delivery>,
 }
 
-enum RequestPath {
+enum Delivery {
     Tagged(u64),
     Alone(AbortHandle),
 }
@@ -74,8 +74,8 @@ impl Exchanges {
         let mut links = lock(&self.links);
         let start = || {
             let channel = Channel::new(direction, self.client.stream("exchanges"));
-            let state = Mutex::new(State { channel, callers: SortedMap::new(), progressed: None });
-            let link = Arc::new(Link { state, wakes_task: Notify::new() });
+            let state = Mutex::new(State { channel, callers: SortedMap::new(), last_progress_at: None });
+            let link = Arc::new(Link { state, wake_task: Notify::new() });
             let run = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
             RunningLink { link, task: self.client.spawn(&self.runtime, run) }
         };
@@ -83,9 +83,9 @@ impl Exchanges {
     }
 
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
-    pub(super) fn progressed(&self, address: &PeerName) -> Option<Instant> {
-        let whole = lock(&self.link(Direction::Read, address).state).progressed;
-        whole.max(self.client.progressed_at(address, Traffic::Exchanges(Direction::Read)))
+    pub(super) fn last_progress_at(&self, address: &PeerName) -> Option<Instant> {
+        let last_reply_at = lock(&self.link(Direction::Read, address).state).last_progress_at;
+        last_reply_at.max(self.client.progressed_at(address, Traffic::Exchanges(Direction::Read)))
     }
 
     /// Sends a request to a node once, in an exchange or alone.
@@ -99,7 +99,7 @@ impl Exchanges {
         let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
         let link = self.link(direction, address);
         let (caller, outcome) = oneshot::channel();
-        let way = if is_alone {
+        let delivery = if is_alone {
             let Addressed { partition, epoch, mut question } = addressed;
             if let Some(payload) = payload {
                 payload.fill(&mut question);
@@ -112,15 +112,15 @@ impl Exchanges {
                 let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
                 lock(&link.state).deliver(caller, (None, outcome));
             });
-            RequestPath::Alone(task.abort_handle())
+            Delivery::Alone(task.abort_handle())
         } else {
             let mut state = lock(&link.state);
             let tag = state.channel.submit(addressed, payload);
             state.callers.insert(tag, caller);
-            link.wakes_task.notify_one();
-            RequestPath::Tagged(tag)
+            link.wake_task.notify_one();
+            Delivery::Tagged(tag)
         };
-        Ticket { link, outcome, way: Some(way) }
+        Ticket { link, outcome, delivery: Some(delivery) }
     }
 }
 
@@ -136,7 +136,7 @@ impl State {
     fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
         let (_, result) = &outcome;
         if result.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
-            self.progressed = Some(Instant::now());
+            self.last_progress_at = Some(Instant::now());
         }
         // The caller may have given up.
         let _ = caller.send(outcome);
@@ -170,7 +170,7 @@ impl Link {
                         Err(failure) => self.change(|channel| channel.fail_queued(&failure)),
                     }
                 }
-                () = self.wakes_task.notified() => {}
+                () = self.wake_task.notified() => {}
                 () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
             }
             // Callers that were woken together share an exchange.
@@ -216,7 +216,7 @@ impl Link {
 impl Ticket {
     /// Drops all but the last `kept` records of a batch, unless it was sent. Returns whether it was not.
     pub(super) fn keep_last(&self, kept: usize) -> bool {
-        let Some(RequestPath::Tagged(tag)) = self.way else { return false };
+        let Some(Delivery::Tagged(tag)) = self.delivery else { return false };
         let mut state = lock(&self.link.state);
         let Some(payload) = state.channel.unsent_payload(tag) else { return false };
         payload.keep_last(kept);
@@ -226,19 +226,19 @@ impl Ticket {
     /// Takes the outcome, if it has arrived.
     pub(super) fn outcome(&mut self) -> Option<Outcome> {
         let outcome = self.outcome.try_recv().ok()?;
-        self.way = None;
+        self.delivery = None;
         Some(outcome)
     }
 
     /// Withdraws the request. Returns whether it certainly was not sent.
     pub(super) fn withdraw(&mut self) -> bool {
-        match self.way.take() {
-            Some(RequestPath::Tagged(tag)) => {
+        match self.delivery.take() {
+            Some(Delivery::Tagged(tag)) => {
                 let mut state = lock(&self.link.state);
                 state.callers.remove(&tag);
                 return state.channel.withdraw(tag);
             }
-            Some(RequestPath::Alone(task)) => task.abort(),
+            Some(Delivery::Alone(task)) => task.abort(),
             None => {}
         }
         false
@@ -250,7 +250,7 @@ impl Future for Ticket {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         let outcome = core::task::ready!(Pin::new(&mut self.outcome).poll(context));
-        self.way = None;
+        self.delivery = None;
         Poll::Ready(
             outcome.unwrap_or_else(|_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())))),
         )

@@ -63,7 +63,7 @@ impl Expectations {
 
     /// Checks that a node serves a new connection, and has the expected lineage. A node that does not know its own yet passes.
     pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let found = match timeout(DIAL_TIMEOUT, stream.ask(NodeRequest::Lineage.into())).await {
+        let found = match timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await {
             Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
                 return Err(rejection.to_string().into());
             }

@@ -62,7 +62,7 @@ impl GroupPositions {
         let mut groups = Vec::new();
         let mut range = Range::prefix(system::groups("position", grant));
         loop {
-            let page = client.bare().scan(Scan::of(range.clone())).await?;
+            let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
             let found = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));
             groups.extend(
                 found.filter_map(|(group, topic, _)| Some((group.strip_prefix(&prefix)?.to_owned(), topic))),
@@ -108,8 +108,8 @@ impl GroupPositions {
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
         let map = self.map().begin_operation().await?;
-        for some in positions.chunks(OPERATIONS_MAX - 1) {
-            let stores = some.iter().map(|position| self.keys.store(position));
+        for chunk in positions.chunks(OPERATIONS_MAX - 1) {
+            let stores = chunk.iter().map(|position| self.keys.store(position));
             map.transact(&stores.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(())
@@ -144,8 +144,8 @@ impl GroupPositions {
     pub async fn delete(&self) -> Result<bool, ClientError> {
         let map = self.map().begin_operation().await?;
         let entries = map.range(self.keys.positions()).await?;
-        for some in entries.chunks(OPERATIONS_MAX - 1) {
-            let deletions = some.iter().map(|(key, _)| Operation::delete(key.clone()));
+        for chunk in entries.chunks(OPERATIONS_MAX - 1) {
+            let deletions = chunk.iter().map(|(key, _)| Operation::delete(key.clone()));
             map.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
         }
         Ok(!entries.is_empty())
@@ -161,8 +161,8 @@ impl GroupPositions {
             ends.push((self.keys.position(number), self.find(number, StartAt::Latest).await?));
         }
         let map = self.map().begin_operation().await.map_err(PartitionError::from)?;
-        for some in ends.chunks(OPERATIONS_MAX) {
-            let all = some.iter().fold(Transaction::new(), |all, (key, end)| {
+        for chunk in ends.chunks(OPERATIONS_MAX) {
+            let all = chunk.iter().fold(Transaction::new(), |all, (key, end)| {
                 all.when(key.clone(), Test::Absent).then(self.keys.store(end))
             });
             map.transact(&all).await.map_err(PartitionError::from)?;
@@ -172,6 +172,6 @@ impl GroupPositions {
 
     /// Returns a client without a prefix.
     pub(super) fn map(&self) -> Client {
-        self.partitions.client().bare()
+        self.partitions.client().without_prefix()
     }
 }

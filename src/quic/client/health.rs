@@ -127,7 +127,7 @@ pub enum StopObstacle {
 
 /// What a member knows besides its own health.
 #[derive(Default)]
-struct View {
+struct MemberView {
     pending_joins: Vec<PendingJoin>,
     /// The nodes to which it has a connection.
     reached: BTreeSet<NodeId>,
@@ -138,7 +138,7 @@ struct View {
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
-type Ready = SortedMap<NodeId, BTreeSet<NodeId>>;
+type ReadyMembers = SortedMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
     /// Returns whether there is a leader, all members are present, ready and report nothing, and no partition is under-replicated.
@@ -147,10 +147,10 @@ impl ClusterHealth {
     /// [`tolerated_failures`](Self::tolerated_failures).
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let is_well =
+        let is_healthy =
             |it: &MemberHealth| it.not_ready.is_none() && it.problems.is_empty() && it.alarms.is_empty();
         let are_members_healthy =
-            self.members.iter().all(is_well) && self.suspended.is_empty() && !self.has_clock_skew();
+            self.members.iter().all(is_healthy) && self.suspended.is_empty() && !self.has_clock_skew();
         let are_partitions_healthy = self.leaderless == 0 && self.under_replicated == 0;
         self.leader.is_some() && are_members_healthy && are_partitions_healthy
     }
@@ -190,28 +190,28 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if no node answers before the timeout, and [`ClientError::Rejected`] if this
     /// client has no access.
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
-        let listed = self.members().await?;
-        let mut asked = JoinSet::new();
-        for member in listed.members.iter().cloned() {
+        let member_list = self.members().await?;
+        let mut requests = JoinSet::new();
+        for member in member_list.members.iter().cloned() {
             let client = self.clone();
-            asked.spawn(async move { client.examine(member).await });
+            requests.spawn(async move { client.examine(member).await });
         }
-        let mut answers = asked.join_all().await;
+        let mut answers = requests.join_all().await;
         answers.sort_by_key(|(member, _)| member.node);
-        let has_leader = is_from_leader(&listed);
+        let has_leader = is_from_leader(&member_list);
         // This read comes last, so that no answer is newer than the ISRs.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
-        let leader = if metadata.is_some() { listed.leader } else { None };
+        let leader = if metadata.is_some() { member_list.leader } else { None };
         let mut members = Vec::new();
         let mut pending_joins = Vec::new();
-        let mut ready = Ready::new();
+        let mut ready = ReadyMembers::new();
         let mut is_list_current = false;
         let mut answer_times = Vec::new();
         for (member, view) in answers {
             answer_times.push(view.answered_at);
-            if Some(member.node) == listed.leader {
+            if Some(member.node) == member_list.leader {
                 pending_joins = view.pending_joins;
-                is_list_current = view.voters == Some(voters_of(&listed));
+                is_list_current = view.voters == Some(voters_of(&member_list));
             }
             if member.not_ready.is_none() {
                 ready.insert(member.node, view.reached);
@@ -219,11 +219,11 @@ impl Client {
             members.push(member);
         }
         for member in &mut members {
-            member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
+            member.stop_obstacle = stop_obstacle(member.node, &ready, &member_list, metadata.as_ref());
         }
         // A leader lists a committed change only once it has applied it. The read of the metadata has waited for that.
         let allows_stop = members.iter().any(|member| member.stop_obstacle.is_none());
-        if allows_stop && !is_list_current && !confirms_voters(&self.members().await?, &listed) {
+        if allows_stop && !is_list_current && !confirms_voters(&self.members().await?, &member_list) {
             for member in &mut members {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
@@ -231,10 +231,10 @@ impl Client {
         for (member, answered_at) in members.iter_mut().zip(answer_times) {
             member.advance_clock(answered_at.map(|at| at.elapsed()).unwrap_or_default());
         }
-        set_lags(&mut members, &listed);
+        set_lags(&mut members, &member_list);
         let can_spare_any = members.iter().all(|member| member.stop_obstacle.is_none());
         let tolerated_failures = match &metadata {
-            Some(metadata) if can_spare_any => spare_nodes(&ready, &listed, metadata).max(1),
+            Some(metadata) if can_spare_any => spare_nodes(&ready, &member_list, metadata).max(1),
             Some(_) | None => 0,
         };
         let (under_replicated, crowded) = metadata.as_ref().map(examine_partitions).unwrap_or_default();
@@ -246,7 +246,7 @@ impl Client {
             leaderless,
             under_replicated,
             crowded,
-            suspended: listed.suspended,
+            suspended: member_list.suspended,
             tolerated_failures,
             metadata,
         })
@@ -260,9 +260,9 @@ impl Client {
         }
     }
 
-    async fn examine(&self, member: MemberStatus) -> (MemberHealth, View) {
+    async fn examine(&self, member: MemberStatus) -> (MemberHealth, MemberView) {
         let MemberStatus { node, part, address, .. } = member;
-        let mut found = MemberHealth {
+        let mut report = MemberHealth {
             node,
             part,
             address,
@@ -275,47 +275,47 @@ impl Client {
             machine: None,
             health: None,
         };
-        let reason = match timeout(ANSWER_TIMEOUT, self.ask_for_health(&mut found)).await {
-            Ok(Ok(view)) => return (found, view),
+        let reason = match timeout(ANSWER_TIMEOUT, self.request_health(&mut report)).await {
+            Ok(Ok(view)) => return (report, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer in time".to_owned(),
         };
-        found.not_ready = Some(format!("it does not answer ({reason})"));
-        (found, View::default())
+        report.not_ready = Some(format!("it does not answer ({reason})"));
+        (report, MemberView::default())
     }
 
-    async fn ask_for_health(&self, found: &mut MemberHealth) -> Result<View, ClientError> {
+    async fn request_health(&self, report: &mut MemberHealth) -> Result<MemberView, ClientError> {
         let unavailable = |reason: String| ClientError::Unavailable(reason);
         let address =
-            found.address.clone().ok_or_else(|| unavailable("its address is unknown".to_owned()))?;
+            report.address.clone().ok_or_else(|| unavailable("its address is unknown".to_owned()))?;
         let status = self.status(&address).await?;
-        if status.node != found.node {
+        if status.node != report.node {
             return Err(unavailable(format!("node {} has its address", status.node)));
         }
         let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
         let reached = up.filter_map(|peer| peer.node).collect();
         let caught_up = status.raft.as_ref().filter(|raft| raft.indexes.applied >= raft.indexes.commit);
         let voters = caught_up.map(|raft| raft.voters.clone());
-        found.alarms.extend(status.refusal.iter().map(ToString::to_string));
+        report.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
-            found.alarms.extend(machine.difference.iter().map(ToString::to_string));
-            found.machine = Some(machine);
+            report.alarms.extend(machine.difference.iter().map(ToString::to_string));
+            report.machine = Some(machine);
         }
-        let mut view = View { reached, voters, ..View::default() };
-        found.health = self.health(&address).await?;
-        if let Some(health) = &found.health {
-            found.alarms.extend(health.alarms());
-            found.not_ready = health.ready.as_ref().err().map(ToString::to_string);
-            found.problems.clone_from(&health.problems);
+        let mut view = MemberView { reached, voters, ..MemberView::default() };
+        report.health = self.health(&address).await?;
+        if let Some(health) = &report.health {
+            report.alarms.extend(health.alarms());
+            report.not_ready = health.ready.as_ref().err().map(ToString::to_string);
+            report.problems.clone_from(&health.problems);
             view.pending_joins.clone_from(&health.pending_joins);
             view.answered_at = Some(Instant::now());
         } else {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let ready = status.check_ready();
-            found.not_ready = ready.err().map(|reason| reason.to_string());
+            report.not_ready = ready.err().map(|reason| reason.to_string());
         }
-        found.status = Some(status);
+        report.status = Some(status);
         Ok(view)
     }
 }
@@ -333,11 +333,11 @@ fn voters_of(members: &Members) -> Vec<NodeId> {
     members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
-fn set_lags(members: &mut [MemberHealth], listed: &Members) {
+fn set_lags(members: &mut [MemberHealth], member_list: &Members) {
     let indexes = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
     let Some(commit) = members.iter().filter_map(indexes).map(|indexes| indexes.commit).max() else { return };
     for member in members {
-        let status = listed.members.iter().find(|status| status.node == member.node);
+        let status = member_list.members.iter().find(|status| status.node == member.node);
         // A new leader starts at 0 for each member, until that member has answered.
         let matched = status.and_then(|status| status.matched).filter(|matched| matched.value() > 0);
         let position = indexes(member).map(|indexes| indexes.applied).or(matched);
@@ -346,17 +346,18 @@ fn set_lags(members: &mut [MemberHealth], listed: &Members) {
 }
 
 /// Returns how many nodes the quorum and each partition can spare. It counts only what the worst connected of them reaches.
-fn spare_nodes(ready: &Ready, members: &Members, metadata: &Metadata) -> usize {
-    let spare =
-        |nodes: &[NodeId], needed: usize| reach(nodes, ready).min().unwrap_or(0).saturating_sub(needed);
+fn spare_nodes(ready: &ReadyMembers, members: &Members, metadata: &Metadata) -> usize {
+    let spare = |nodes: &[NodeId], needed: usize| {
+        reachable_counts(nodes, ready).min().unwrap_or(0).saturating_sub(needed)
+    };
     let voters = voters_of(members);
-    let mut least = spare(&voters, voters.len() / 2 + 1);
+    let mut spare_min = spare(&voters, voters.len() / 2 + 1);
     for (_, topic) in metadata.topics() {
         for record in &topic.partitions {
-            least = least.min(spare(&record.in_sync, record.min_in_sync(topic.spec.min_in_sync)));
+            spare_min = spare_min.min(spare(&record.in_sync, record.min_in_sync(topic.spec.min_in_sync)));
         }
     }
-    least
+    spare_min
 }
 
 /// Returns the number of under-replicated partitions, and those that span too few racks.
@@ -379,7 +380,7 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
 }
 
 /// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
-fn reach<'a>(nodes: &'a [NodeId], ready: &'a Ready) -> impl Iterator<Item = usize> + 'a {
+fn reachable_counts<'a>(nodes: &'a [NodeId], ready: &'a ReadyMembers) -> impl Iterator<Item = usize> + 'a {
     let reaches =
         |from: &NodeId, to: &NodeId| ready.get(from).is_some_and(|all| from == to || all.contains(to));
     let count = move |one| nodes.iter().filter(|other| reaches(one, other) && reaches(other, one)).count();
@@ -388,7 +389,7 @@ fn reach<'a>(nodes: &'a [NodeId], ready: &'a Ready) -> impl Iterator<Item = usiz
 
 fn stop_obstacle(
     node: NodeId,
-    ready: &Ready,
+    ready: &ReadyMembers,
     members: &Members,
     metadata: Option<&Metadata>,
 ) -> Option<StopObstacle> {
@@ -400,17 +401,17 @@ fn stop_obstacle(
         |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
     let voters = voters_of(members);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
-    let most = reach(&others(&voters), ready).max().unwrap_or(0);
+    let reachable_voters = reachable_counts(&others(&voters), ready).max().unwrap_or(0);
     let needed = voters.len() / 2 + 1;
     // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
-    if most < needed {
-        return Some(StopObstacle::Quorum { ready: most, needed });
+    if reachable_voters < needed {
+        return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
     }
     let mut endangered = metadata.partitions_of(node).filter_map(|id| {
         let record = metadata.partition(id)?;
         let topic = &metadata.topic(id.topic)?.spec;
-        let least = reach(&others(&record.in_sync), ready).min().unwrap_or(0);
-        (least < record.min_in_sync(topic.min_in_sync)).then_some((&topic.name, id.number))
+        let reachable = reachable_counts(&others(&record.in_sync), ready).min().unwrap_or(0);
+        (reachable < record.min_in_sync(topic.min_in_sync)).then_some((&topic.name, id.number))
     });
     let (topic, partition) = endangered.next()?;
     Some(StopObstacle::Partitions { count: endangered.count() + 1, topic: topic.clone(), partition })
@@ -423,9 +424,9 @@ mod tests {
     #[test]
     fn nodes_count_only_if_they_are_ready_and_connected_in_both_directions() {
         let [a, b, c, d] = [1, 2, 3, 4].map(|id| NodeId::new(id).unwrap());
-        let ready = Ready::from([(a, [b, c, d].into()), (b, [a, c].into()), (c, [a].into())]);
-        assert!(reach(&[a, b, c, d], &ready).eq([3, 2, 2]));
-        assert!(reach(&[b, c], &ready).eq([1, 1]));
+        let ready = ReadyMembers::from([(a, [b, c, d].into()), (b, [a, c].into()), (c, [a].into())]);
+        assert!(reachable_counts(&[a, b, c, d], &ready).eq([3, 2, 2]));
+        assert!(reachable_counts(&[b, c], &ready).eq([1, 1]));
     }
 
     #[test]
@@ -454,9 +455,10 @@ mod tests {
         let member = |node, part| MemberStatus { node, part, address: None, matched: None, silent: None };
         let members = vec![member(a, Part::Voter), member(b, Part::Voter), member(c, Part::Learner)];
         let (suspended, removed) = Default::default();
-        let listed = Members { leader: Some(a), is_joint: false, members, suspended, removed };
-        let obstacle = |ready: &Ready| stop_obstacle(c, ready, &listed, Some(&Metadata::default()));
-        let mut ready = Ready::from([(a, [b].into()), (b, [a].into())]);
+        let member_list = Members { leader: Some(a), is_joint: false, members, suspended, removed };
+        let obstacle =
+            |ready: &ReadyMembers| stop_obstacle(c, ready, &member_list, Some(&Metadata::default()));
+        let mut ready = ReadyMembers::from([(a, [b].into()), (b, [a].into())]);
         assert_eq!(obstacle(&ready), None);
         ready.remove(&b);
         assert_eq!(obstacle(&ready), Some(StopObstacle::Quorum { ready: 1, needed: 2 }));
@@ -467,7 +469,7 @@ mod tests {
         let (leader, members, suspended, removed) = Default::default();
         let joint = Members { leader, is_joint: true, members, suspended, removed };
         let obstacle =
-            stop_obstacle(NodeId::new(1).unwrap(), &Ready::new(), &joint, Some(&Metadata::default()));
+            stop_obstacle(NodeId::new(1).unwrap(), &ReadyMembers::new(), &joint, Some(&Metadata::default()));
         assert_eq!(obstacle, Some(StopObstacle::MembershipChanges));
     }
 }

@@ -64,14 +64,14 @@ impl Target {
         })
     }
 
-    fn situation(&self) -> Situation {
-        Situation { route: self.route().ok(), lacks_replicas: self.shortage().is_some() }
+    fn view(&self) -> PartitionView {
+        PartitionView { route: self.route().ok(), lacks_replicas: self.shortage().is_some() }
     }
 }
 
 /// What the metadata shows of a partition.
 #[derive(Default, PartialEq)]
-struct Situation {
+struct PartitionView {
     /// `None` without a leader.
     route: Option<Route>,
     /// Whether too few replicas are in sync.
@@ -112,9 +112,9 @@ pub(super) struct LeaderRequest {
     route: Option<Route>,
     state: State,
     /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
-    checks_at: Instant,
+    next_check_at: Instant,
     /// Length of the last backoff; zero until an attempt has failed.
-    pause: Duration,
+    backoff: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
     is_refused: bool,
     /// Time at which the request began, until it has refreshed the metadata.
@@ -126,7 +126,7 @@ enum State {
     /// Waits for the answer to whether the leader admits the batch.
     Probing(Ticket),
     /// Waits until a time, or until the situation changes.
-    Pausing(Instant, Situation),
+    BackingOff(Instant, PartitionView),
     /// Waits for metadata from after this time, because the local copy lacks the partition.
     Refreshing(Instant),
     Ended(Option<ClusterId>, Result<Answer, Unanswered>),
@@ -184,9 +184,9 @@ impl LeaderRequest {
             expected,
             call,
             route: None,
-            state: State::Pausing(now, Situation::default()),
-            checks_at: now,
-            pause: Duration::ZERO,
+            state: State::BackingOff(now, PartitionView::default()),
+            next_check_at: now,
+            backoff: Duration::ZERO,
             is_refused: false,
             unconfirmed_since: Some(now),
         }
@@ -198,7 +198,7 @@ impl LeaderRequest {
 
     /// Returns whether an attempt has failed.
     pub(super) fn has_failed(&self) -> bool {
-        !self.pause.is_zero() || self.is_refused || matches!(self.result(), Some(Err(_)))
+        !self.backoff.is_zero() || self.is_refused || matches!(self.result(), Some(Err(_)))
     }
 
     /// Returns the number of records in the batch.
@@ -235,7 +235,7 @@ impl LeaderRequest {
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
             && let Some(began) = self.unconfirmed_since.take()
         {
-            self.pause = self.pause.max(BACKOFF.min);
+            self.backoff = self.backoff.max(BACKOFF.min);
             self.state = State::Refreshing(began);
             return;
         }
@@ -276,7 +276,7 @@ impl LeaderRequest {
         } else {
             State::Waiting(send(self.question.clone().after(before), self.payload.clone()))
         };
-        self.checks_at = Instant::now() + CHECK_INTERVAL;
+        self.next_check_at = Instant::now() + CHECK_INTERVAL;
         self.route = Some(route);
     }
 
@@ -290,16 +290,15 @@ impl LeaderRequest {
         self.state = match result {
             Some(result) => State::Ended(cluster, result),
             None => {
-                let situation = target.situation();
+                let view = target.view();
                 // The metadata may have named another leader while the attempt was on its way.
-                let has_new_leader =
-                    situation.route.is_some() && self.route.is_some() && situation.route != self.route;
-                self.pause = if has_new_leader && !situation.lacks_replicas {
+                let has_new_leader = view.route.is_some() && self.route.is_some() && view.route != self.route;
+                self.backoff = if has_new_leader && !view.lacks_replicas {
                     BACKOFF.min
                 } else {
-                    BACKOFF.after(self.pause)
+                    BACKOFF.after(self.backoff)
                 };
-                State::Pausing(Instant::now() + self.pause, situation)
+                State::BackingOff(Instant::now() + self.backoff, view)
             }
         };
     }
@@ -312,7 +311,7 @@ impl LeaderRequest {
                     self.is_refused = false;
                     return self.attempt(target, None);
                 }
-                Err(Failure::Lost(why)) => Err(Failure::NotSent(why)),
+                Err(Failure::Lost(reason)) => Err(Failure::NotSent(reason)),
                 Ok(Reply::Unknown) => Err(Failure::NotSent("the node is overloaded".to_owned())),
                 refusal => refusal,
             };
@@ -330,12 +329,12 @@ impl LeaderRequest {
 
     /// Waits until the request has ended. This is cancel safe.
     ///
-    /// The request must be a read. It may take `patience` from now, and from the last records that its node has sent. After that
+    /// The request must be a read. It may take `read_timeout` from now, and from the last records that its node has sent. After that
     /// it fails, but stays in progress, so that a later call can still get the answer.
-    pub(super) async fn wait(&mut self, target: &Target, patience: Duration) -> Result<(), Unanswered> {
-        self.call.extend(target.partitions.client().now() + patience);
+    pub(super) async fn wait(&mut self, target: &Target, read_timeout: Duration) -> Result<(), Unanswered> {
+        self.call.extend(target.partitions.client().now() + read_timeout);
         while self.result().is_none() {
-            self.advance(target, Some(patience)).await?;
+            self.advance(target, Some(read_timeout)).await?;
         }
         Ok(())
     }
@@ -344,7 +343,7 @@ impl LeaderRequest {
     pub(super) async fn advance(
         &mut self,
         target: &Target,
-        patience: Option<Duration>,
+        read_timeout: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.partitions.client();
         let deadline = client.wake_at(self.call.deadline());
@@ -361,11 +360,11 @@ impl LeaderRequest {
                 }
                 return Ok(());
             }
-            State::Pausing(until, situation) => {
+            State::BackingOff(until, view) => {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.min(*until)) => {}
-                    () = target.partitions.wait_until(|| target.situation() != *situation) => self.pause = BACKOFF.min / 2,
+                    () = target.partitions.wait_until(|| target.view() != *view) => self.backoff = BACKOFF.min / 2,
                     () = client.reached(Stage::Stopping) => {}
                 }
                 self.attempt(target, None);
@@ -373,39 +372,39 @@ impl LeaderRequest {
             }
         };
         if let Ok(outcome) =
-            timeout_at(deadline.min(self.checks_at), client.unless_closed(&mut *ticket)).await
+            timeout_at(deadline.min(self.next_check_at), client.unless_closed(&mut *ticket)).await
         {
-            let outcome = outcome.unwrap_or_else(|_| withdrawn(ticket, CLOSED));
+            let outcome = outcome.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED));
             self.answered(target, outcome);
             return Ok(());
         }
-        self.checks_at = Instant::now() + CHECK_INTERVAL;
-        let progressed = |route: &Route| target.partitions.exchanges().progressed(&route.address);
+        self.next_check_at = Instant::now() + CHECK_INTERVAL;
+        let progressed = |route: &Route| target.partitions.exchanges().last_progress_at(&route.address);
         // A deletion does not wait behind other records, but for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
         if !is_deletion
-            && let Some(patience) = patience
+            && let Some(read_timeout) = read_timeout
             && let Some(progressed) = self.route.as_ref().and_then(progressed)
         {
-            self.call.extend(client.now() + patience - progressed.elapsed());
+            self.call.extend(client.now() + read_timeout - progressed.elapsed());
         }
         let has_same_leader = target.route().ok() == self.route;
         if has_same_leader && client.now() < self.call.deadline() {
             return Ok(());
         }
-        let why = if has_same_leader { "no answer in time" } else { LEADER_CHANGED };
-        if patience.is_some()
+        let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED };
+        if read_timeout.is_some()
             && self.call.deadline() <= client.now()
             && let Some(route) = &self.route
         {
-            let why = if is_deletion && let Some(shortage) = target.shortage() {
+            let reason = if is_deletion && let Some(shortage) = target.shortage() {
                 shortage.to_string()
             } else {
-                why.to_owned()
+                reason.to_owned()
             };
-            return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
+            return Err(Unanswered::TooLate(format!("{}: {reason}", route.address)));
         }
-        let outcome = withdrawn(ticket, why);
+        let outcome = withdraw_attempt(ticket, reason);
         self.answered(target, outcome);
         Ok(())
     }
@@ -418,11 +417,11 @@ impl LeaderRequest {
             if let Some(outcome) = ticket.outcome() {
                 self.answered(target, outcome);
             } else if is_outdated {
-                let outcome = withdrawn(ticket, LEADER_CHANGED);
+                let outcome = withdraw_attempt(ticket, LEADER_CHANGED);
                 self.answered(target, outcome);
             }
         }
-        if matches!(self.state, State::Pausing(..)) {
+        if matches!(self.state, State::BackingOff(..)) {
             self.is_refused = false;
             self.attempt(target, before);
         }
@@ -445,10 +444,10 @@ impl LeaderRequest {
                 }
             }
             State::Ended(..) => return None,
-            State::Probing(_) | State::Pausing(..) | State::Refreshing(_) => {}
+            State::Probing(_) | State::BackingOff(..) | State::Refreshing(_) => {}
         }
         self.payload.as_mut()?.keep_last(kept);
-        Some(if self.pause.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
+        Some(if self.backoff.is_zero() { "the batch was not sent in time".to_owned() } else { reason })
     }
 
     /// Returns the result, once the request has ended.
@@ -470,7 +469,7 @@ impl LeaderRequest {
 }
 
 /// Ends an attempt that has no answer, and returns its outcome.
-fn withdrawn(ticket: &mut Ticket, why: &str) -> Outcome {
+fn withdraw_attempt(ticket: &mut Ticket, reason: &str) -> Outcome {
     let failure = if ticket.withdraw() { Failure::NotSent } else { Failure::Lost };
-    (None, Err(failure(why.to_owned())))
+    (None, Err(failure(reason.to_owned())))
 }

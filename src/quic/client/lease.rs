@@ -18,7 +18,7 @@ use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
 
 /// Delay before a failed renewal is repeated.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A session that the client keeps alive, and the basis of locks and ephemeral keys.
 ///
@@ -75,7 +75,7 @@ pub struct Lease {
     /// For the lease of a guard: whether the guard's key was deleted, which counts as a loss of the lease.
     place: Option<Signal<bool>>,
     /// Maximum time to wait in the queue of a lock or another recipe; `None` waits indefinitely.
-    patience: Option<Duration>,
+    wait_timeout: Option<Duration>,
     shared: Arc<Shared>,
 }
 
@@ -109,7 +109,7 @@ impl Client {
     /// [`Client::open_session`].
     pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
         self.raise_feature_level().await?;
-        let until = self.now() + self.patience();
+        let until = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
         // A lease protects nothing if the answer took almost its whole lifetime.
         while session.time().until().is_none_or(|ends| ends <= self.now()) && self.now() < until {
@@ -119,8 +119,8 @@ impl Client {
         let runtime = Handle::current();
         let renewal = self.spawn(&runtime, renew(session.clone(), stopped.set_on_drop(true)));
         let shared = Shared { renewal, places: AtomicU64::new(0), runtime };
-        let session = session.ending_when_dropped();
-        Ok(Lease { session, stopped, place: None, patience: None, shared: Arc::new(shared) })
+        let session = session.with_end_on_drop();
+        Ok(Lease { session, stopped, place: None, wait_timeout: None, shared: Arc::new(shared) })
     }
 }
 
@@ -129,7 +129,7 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
     let client = session.client();
     // A slow renewal stays in flight beside the next one, which may be just as slow.
     let mut renewals = Vec::new();
-    let mut repeats_at = client.now();
+    let mut next_renewal_at = client.now();
     while let Some(until) = session.time().until()
         && client.now() < until
     {
@@ -140,14 +140,14 @@ async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
             sleep_until(client.wake_at(time.due())).await;
             continue;
         }
-        if renewals.is_empty() || repeats_at <= client.now() {
+        if renewals.is_empty() || next_renewal_at <= client.now() {
             renewals.push(Box::pin(session.renew_lease()));
-            repeats_at = client.now() + time.patience();
+            next_renewal_at = client.now() + time.patience();
         }
-        match timeout_at(client.wake_at(until.min(repeats_at)), first_of(&mut renewals)).await {
+        match timeout_at(client.wake_at(until.min(next_renewal_at)), first_of(&mut renewals)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
-            Ok(Err(_)) => sleep(PAUSE).await,
+            Ok(Err(_)) => sleep(RETRY_DELAY).await,
             // The node may be gone, which its connection shows only later.
             Err(_) => client.prefer(None),
         }
@@ -185,12 +185,12 @@ impl Lease {
     #[must_use]
     #[doc(alias = "try_lock")]
     pub fn with_timeout(&self, timeout: Duration) -> Lease {
-        Lease { patience: Some(timeout), ..self.clone() }
+        Lease { wait_timeout: Some(timeout), ..self.clone() }
     }
 
     /// Returns the maximum time to wait in a queue.
-    pub(super) fn patience(&self) -> Option<Duration> {
-        self.patience
+    pub(super) fn wait_timeout(&self) -> Option<Duration> {
+        self.wait_timeout
     }
 
     /// Returns a clone of the lease that is also lost when the key of a guard is deleted.
@@ -245,14 +245,14 @@ impl Lease {
                 biased;
                 () = sleep(remaining) => {}
                 () = self.stopped.raised() => return,
-                () = gone(self.place.as_ref()) => return,
+                () = key_deleted(self.place.as_ref()) => return,
             }
         }
     }
 }
 
 /// Waits until the key of a guard is deleted. Never completes for a guard that was released.
-async fn gone(place: Option<&Signal<bool>>) {
+async fn key_deleted(place: Option<&Signal<bool>>) {
     match place {
         Some(place) => place.raised().await,
         None => pending().await,

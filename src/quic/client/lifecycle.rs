@@ -49,9 +49,9 @@ pub(super) struct Lifecycle {
     stage: AtomicU8,
     has_advanced: Notify,
     /// The writes, records and releases that have not ended.
-    pub(super) writes: Tally,
+    pub(super) writes: PendingCounter,
     /// The leases that the application has not dropped.
-    pub(super) leases: Tally,
+    pub(super) leases: PendingCounter,
 }
 
 impl Lifecycle {
@@ -97,18 +97,18 @@ impl Lifecycle {
 
 /// Counts things that a shutdown waits for.
 #[derive(Default)]
-pub(super) struct Tally(Arc<Count>);
+pub(super) struct PendingCounter(Arc<CounterState>);
 
 #[derive(Default)]
-struct Count {
+struct CounterState {
     pending: AtomicUsize,
     is_zero: Notify,
 }
 
-/// Counts in a [`Tally`] until it is dropped.
-pub(super) struct Pending(Arc<Count>);
+/// Counts in a [`PendingCounter`] until it is dropped.
+pub(super) struct Pending(Arc<CounterState>);
 
-impl Tally {
+impl PendingCounter {
     pub(super) fn begin(&self) -> Pending {
         self.0.pending.fetch_add(1, SeqCst);
         Pending(Arc::clone(&self.0))

@@ -26,7 +26,7 @@ impl Client {
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = self.namespace.key(key.into());
         let answer = if kv::looks_like_a_query(&key) {
-            self.must_have_map().await?;
+            self.require_store().await?;
             self.propose(Command::Get { key }.encode()).await?.answer
         } else {
             self.query(key).await?.answer
@@ -43,7 +43,7 @@ impl Client {
     ///
     /// Returns [`ClientError::NoMap`] if the cluster has no key-value store. Otherwise fails like [`Client::propose`].
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Position, ClientError> {
-        self.must_have_map().await?;
+        self.require_store().await?;
         let command = Command::Put { key: self.namespace.key(key.into()), value: value.into() };
         let committed = self.propose(command.encode()).await?;
         match super::decode(&committed.answer)? {
@@ -64,7 +64,7 @@ impl Client {
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Position, ClientError> {
-        self.must_have_map().await?;
+        self.require_store().await?;
         let key = self.namespace.key(key.into());
         let command = Command::CompareAndSet { key, expected, value: value.into() };
         let committed = self.propose(command.encode()).await?;
@@ -114,7 +114,7 @@ impl Client {
     /// Returns [`ClientError::Refused`] if [`Scan::at`] is no longer in the store's history. Otherwise fails like
     /// [`Client::query`].
     pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
-        Ok(self.namespace.page(self.ask_map(&Query::Scan(self.namespace.scan(scan))).await?))
+        Ok(self.namespace.page(self.query_store(&Query::Scan(self.namespace.scan(scan))).await?))
     }
 
     /// Returns the number of keys in a range.
@@ -123,7 +123,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn count(&self, range: Range) -> Result<u64, ClientError> {
-        self.ask_map(&Query::Count(self.namespace.range(range))).await
+        self.query_store(&Query::Count(self.namespace.range(range))).await
     }
 
     /// Returns how often a key has been written since it was created, or 0 if it does not exist.
@@ -135,7 +135,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn version(&self, key: impl Into<Bytes>) -> Result<u64, ClientError> {
-        self.ask_map(&Query::Version(self.namespace.key(key.into()))).await
+        self.query_store(&Query::Version(self.namespace.key(key.into()))).await
     }
 
     /// Applies a transaction atomically.
@@ -167,19 +167,19 @@ impl Client {
     /// }
     /// ```
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
-        self.must_have_map().await?;
+        self.require_store().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
         let done = match transacted(self.propose(command.clone()).await?)? {
             Some(done) => done,
             None => {
                 self.raise_feature_level_again().await?;
-                must_be_supported(transacted(self.propose(command).await?)?)?
+                require_support(transacted(self.propose(command).await?)?)?
             }
         };
         Ok(self.namespace.transacted(done))
     }
 
-    pub(super) async fn ask_map<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
+    pub(super) async fn query_store<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
         decode(&self.query(query.encode()).await?.answer)
     }
 }
@@ -201,13 +201,13 @@ impl ClientSession {
 
     /// Applies a transaction exactly once. Its keys must already have the client's prefix.
     pub(super) async fn execute(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
-        self.client().must_have_map().await?;
+        self.client().require_store().await?;
         let command = transaction.encode();
         if let Some(done) = transacted(self.propose(command.clone()).await?)? {
             return Ok(done);
         }
         self.client().raise_feature_level_again().await?;
-        must_be_supported(transacted(self.propose(command).await?)?)
+        require_support(transacted(self.propose(command).await?)?)
     }
 }
 
@@ -223,7 +223,7 @@ fn transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
     }
 }
 
-fn must_be_supported(done: Option<Transacted>) -> Result<Transacted, ClientError> {
+fn require_support(done: Option<Transacted>) -> Result<Transacted, ClientError> {
     done.ok_or_else(|| {
         ClientError::NotUpgraded(
             "the leader runs a release without transactions; upgrade all nodes".to_owned(),

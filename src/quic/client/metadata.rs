@@ -1,6 +1,6 @@
 //! Requests that fetch, watch and change the partition metadata.
 
-use super::Kind;
+use super::RequestKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::Proposal;
@@ -41,7 +41,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
-        match self.carry_out(|| Request::Metadata).await? {
+        match self.call(|| Request::Metadata).await? {
             Reply::Metadata { applied, state } => {
                 let metadata = codec::decode_state(&state);
                 Ok((applied, metadata.map_err(|error| ClientError::Answer(error.to_string()))?))
@@ -65,7 +65,7 @@ impl Client {
     /// an error.
     pub async fn propose_metadata(&self, command: Command) -> Result<Ordered, ClientError> {
         let proposal = Proposal::Metadata(Box::new(command));
-        match self.carry_out(|| Request::Propose(proposal.clone())).await? {
+        match self.call(|| Request::Propose(proposal.clone())).await? {
             Reply::Ordered { at, answer } => Ok(Ordered { at, answer: *answer }),
             other => Err(ClientError::unexpected(&other)),
         }
@@ -80,8 +80,8 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
-        let until = self.now() + self.patience();
-        match self.carry_out_until(until, &|| Request::FollowMetadata { after }, Kind::LongPoll).await {
+        let until = self.now() + self.request_timeout();
+        match self.call_until(until, &|| Request::FollowMetadata { after }, RequestKind::LongPoll).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
             Ok((other, _)) => Err(ClientError::unexpected(&other)),
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
@@ -96,7 +96,7 @@ impl Client {
     /// Returns [`Rejection::NoPartitions`] in [`ClientError::Rejected`] if partitioning is not configured on the
     /// leader. Otherwise fails like [`Client::query`].
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
-        match self.carry_out(|| Request::Explain { node }).await? {
+        match self.call(|| Request::Explain { node }).await? {
             Reply::Explained(explanation) => Ok(*explanation),
             other => Err(ClientError::unexpected(&other)),
         }

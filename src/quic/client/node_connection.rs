@@ -24,7 +24,7 @@ use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify, rotation};
 /// streams in all.
 const LONG_POLL_STREAMS_MAX: usize = 3;
 /// Time between two dials of a node that refuses the client's certificate.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+const REDIAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The kinds of requests that have streams of their own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,7 +55,7 @@ pub(super) struct NodeConnection {
     pub(super) node: Option<NodeId>,
     pub(super) request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
-    news: Vec<RequestStream>,
+    long_poll_streams: Vec<RequestStream>,
     pub(super) exchanges: SortedMap<Direction, RequestStream>,
     last_dial: Option<LastDial>,
 }
@@ -87,7 +87,7 @@ impl FailedDial {
     /// Returns the refusal, if the node has refused this generation before a time.
     pub(super) fn refusal(self, generation: u64, before: Instant) -> Option<Refusal> {
         let is_refused = self.error.is_refused && self.generation == generation && self.ended <= before;
-        is_refused.then_some(Refusal { redial_at: self.ended + REFUSED_PAUSE, error: self.error })
+        is_refused.then_some(Refusal { redial_at: self.ended + REDIAL_DELAY, error: self.error })
     }
 }
 
@@ -121,15 +121,16 @@ impl NodeConnection {
 
     /// Picks the least loaded stream for long polls, or opens another one.
     async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
-        self.news.retain(RequestStream::is_open);
-        let least_loaded = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
+        self.long_poll_streams.retain(RequestStream::is_open);
+        let least_loaded =
+            self.long_poll_streams.iter().min_by_key(|request_stream| request_stream.waiting());
         if let Some(stream) = least_loaded
-            && (self.news.len() >= LONG_POLL_STREAMS_MAX || stream.waiting() == 0)
+            && (self.long_poll_streams.len() >= LONG_POLL_STREAMS_MAX || stream.waiting() == 0)
         {
             return Ok(stream.clone());
         }
         let next = first.open_another(0).await?;
-        self.news.push(next.clone());
+        self.long_poll_streams.push(next.clone());
         Ok(next)
     }
 }

@@ -18,7 +18,7 @@ use crate::node::Request;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery};
 
 /// Delay before the leader is asked again whether sessions have left its table.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A session and what it holds, returned by [`Client::sessions`].
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -75,8 +75,8 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
     pub async fn sessions(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = self.read_session_table(selector).await?;
-        match self.must_have_map().await {
-            Ok(()) => self.bare().read_held(&mut sessions).await?,
+        match self.require_store().await {
+            Ok(()) => self.without_prefix().read_held(&mut sessions).await?,
             Err(ClientError::NoMap) => {}
             Err(error) => return Err(error),
         }
@@ -99,10 +99,10 @@ impl Client {
         let client = self.begin_operation().await?;
         let ids: Vec<LogIndex> =
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
-        for some in ids.chunks(SESSIONS_PER_PAGE) {
-            client.change_access(ACCESS_CHANGES, Request::end_sessions(some.to_vec(), release)).await?;
+        for chunk in ids.chunks(SESSIONS_PER_PAGE) {
+            client.change_access(ACCESS_CHANGES, Request::end_sessions(chunk.to_vec(), release)).await?;
             if matches!(release, Release::UnsafeImmediate)
-                && let Some(last) = some.last()
+                && let Some(last) = chunk.last()
             {
                 client.wait_for_release(*last).await?;
             }
@@ -112,14 +112,14 @@ impl Client {
 
     /// Waits until a session that is due has left the table. Those that became due with it leave in the order of their IDs.
     async fn wait_for_release(&self, session: LogIndex) -> Result<(), ClientError> {
-        let until = self.now() + self.patience();
+        let until = self.now() + self.request_timeout();
         while !self.read_session_table(SessionSelector::Id(session)).await?.is_empty() {
             if self.now() >= until {
                 return Err(ClientError::Unknown(format!(
                     "session {session} is ended, but still has its keys"
                 )));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Client {
         let mut next = Some(LogIndex::default());
         let mut last = None;
         while let Some(from) = next {
-            let (applied, answer) = self.ask_about_access(AccessQuery::Sessions(selector, from)).await?;
+            let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, from)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
             // A client that keeps opening sessions must not keep this from ending.
             let last = *last.get_or_insert(applied);
@@ -157,7 +157,7 @@ impl Client {
         {
             let start = cursor.max(KeyCursor { session: first.id, key: Bytes::new() });
             let page: Vec<(LogIndex, Bytes)> =
-                self.ask_map(&Query::Held { sessions: start.session..=last.id, from: start.key }).await?;
+                self.query_store(&Query::Held { sessions: start.session..=last.id, from: start.key }).await?;
             let Some((id, key)) = page.last() else { break };
             // A key followed by a zero byte is its immediate successor.
             cursor = KeyCursor { session: *id, key: [key, &[0][..]].concat().into() };
@@ -195,7 +195,7 @@ impl Client {
     }
 
     async fn holders(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
-        let entries = self.in_order(queue, name).await?;
+        let entries = self.read_queue(queue, name).await?;
         let sharing = if queue == Queue::Lock {
             entries.iter().take_while(|(key, entry)| shares(key, entry)).count()
         } else {

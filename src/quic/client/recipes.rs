@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::lease::Lease;
 use super::lifecycle::Stage;
-use super::session::{Held, PAUSE};
+use super::session::{Held, RETRY_DELAY};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
@@ -31,7 +31,7 @@ use crate::quic::signal::Signal;
 use crate::quic::{Client, ClientError};
 
 /// Delay before a guard starts to watch its key. Most locks are released earlier.
-const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
+const KEY_WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// A guard for a distributed lock, a leadership, a semaphore permit, a barrier or a service registration.
 ///
@@ -71,12 +71,12 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 #[must_use = "it is released when it is dropped"]
 #[doc(alias("mutex", "Held"))]
 pub struct LockGuard {
-    taken: QueueKeyGuard,
+    key_guard: QueueKeyGuard,
     token: LogIndex,
     /// The guard's lease, which is also lost when the guard's key is deleted.
     lease: Lease,
     /// Task that watches the key.
-    follower: AbortHandle,
+    key_watcher: AbortHandle,
 }
 
 /// A key in a queue. It is deleted when this value is dropped, also while its owner waits.
@@ -125,11 +125,13 @@ impl LockGuard {
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     #[doc(alias = "proclaim")]
     pub async fn set_value(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
-        let key = self.taken.place.key();
-        let session = self.taken.lease.session();
+        let key = self.key_guard.place.key();
+        let session = self.key_guard.lease.session();
         let is_own = || Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
-        let done =
-            session.execute(&is_own().then(Operation::hold(key.clone(), value))).await.map_err(of_lease)?;
+        let done = session
+            .execute(&is_own().then(Operation::hold(key.clone(), value)))
+            .await
+            .map_err(expired_as_lease_lost)?;
         match &done.outcomes[..] {
             [Outcome::Put(Some(before))] if is_place(before) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. Do not revive it.
@@ -147,7 +149,7 @@ impl LockGuard {
     /// same time. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact), and the
     /// client retries the release in the background until the lease ends.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.give_back(false).await
+        self.remove_entry(false).await
     }
 
     /// Leaves a [barrier](Lease::barrier), and waits until all participants of this round have left it.
@@ -158,7 +160,7 @@ impl LockGuard {
     ///
     /// Fails like [`LockGuard::release`]. Returns [`ClientError::LeaseLost`] if the lease runs out while no node answers.
     pub async fn leave(self) -> Result<(), ClientError> {
-        let lease = self.taken.lease.clone();
+        let lease = self.key_guard.lease.clone();
         // A request that waits for the others can outlast the lease by far.
         let expires = async {
             lease.expired().await;
@@ -169,36 +171,36 @@ impl LockGuard {
         };
         tokio::select! {
             biased;
-            left = self.give_back(true) => left,
+            result = self.remove_entry(true) => result,
             () = expires => Err(ClientError::LeaseLost),
         }
     }
 
-    async fn give_back(mut self, waits: bool) -> Result<(), ClientError> {
-        let was_there = self.taken.lease.session().leave(self.taken.place.clone(), waits).await?;
-        self.taken.is_released = true;
-        if was_there { Ok(()) } else { Err(ClientError::LeaseLost) }
+    async fn remove_entry(mut self, waits: bool) -> Result<(), ClientError> {
+        let existed = self.key_guard.lease.session().leave(self.key_guard.place.clone(), waits).await?;
+        self.key_guard.is_released = true;
+        if existed { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
 }
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        self.follower.abort();
+        self.key_watcher.abort();
     }
 }
 
 /// Watches the key of a guard until it is deleted, or until the client may no longer see whether it is.
-async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
-    sleep(FOLLOWED_AFTER).await;
+async fn watch_key(client: Client, mut holding: Holding, key_deleted: Signal<bool>) {
+    sleep(KEY_WATCH_DELAY).await;
     loop {
         let query = holding.query();
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
-        match client.ask_map_for(&query, answer).await {
+        match client.query_store_with(&query, answer).await {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
-                return gone.set(true);
+                return key_deleted.set(true);
             }
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }
@@ -233,7 +235,7 @@ impl Drop for QueueKeyGuard {
 }
 
 /// Maps an expired session to a lost lease.
-fn of_lease(error: ClientError) -> ClientError {
+fn expired_as_lease_lost(error: ClientError) -> ClientError {
     if error == ClientError::SessionExpired { ClientError::LeaseLost } else { error }
 }
 
@@ -323,32 +325,33 @@ impl Lease {
     ) -> Result<LockGuard, ClientError> {
         let session = self.session();
         let number = self.next_place();
-        session.client().refuse_from(Stage::Draining).await?;
+        session.client().fail_if_reached(Stage::Draining).await?;
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
-        let mut taken = QueueKeyGuard { lease: self.clone(), place, is_released: false };
-        let continues = async {
-            let entered = session.execute(&taken.place.entry(value)).await;
+        let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
+        let wait_for_turn = async {
+            let entered = session.execute(&key_guard.place.entry(value)).await;
             // A denied command has written no key.
-            taken.is_released = entered.as_ref().is_err_and(|error| error.denial().is_some());
+            key_guard.is_released = entered.as_ref().is_err_and(|error| error.denial().is_some());
             let token = entered?.at;
-            taken.place.entered(token);
-            session.follow(&mut taken.place, self.patience()).await?;
+            key_guard.place.entered(token);
+            session.follow(&mut key_guard.place, self.wait_timeout()).await?;
             Ok::<LogIndex, ClientError>(token)
         };
         let token = tokio::select! {
             biased;
-            token = continues => token.map_err(of_lease)?,
+            token = wait_for_turn => token.map_err(expired_as_lease_lost)?,
             () = self.lost() => {
-                session.client().refuse_from(Stage::Draining).await?;
+                session.client().fail_if_reached(Stage::Draining).await?;
                 return Err(ClientError::LeaseLost);
             }
         };
-        let gone = Signal::new(false);
-        let holding = Holding::new(taken.place.key().clone(), token);
+        let key_deleted = Signal::new(false);
+        let holding = Holding::new(key_guard.place.key().clone(), token);
         let client = session.client();
-        let follower = client.spawn(self.runtime(), follow_key(client.clone(), holding, gone.clone()));
-        Ok(LockGuard { lease: self.with_place(gone), taken, token, follower })
+        let key_watcher =
+            client.spawn(self.runtime(), watch_key(client.clone(), holding, key_deleted.clone()));
+        Ok(LockGuard { lease: self.with_place(key_deleted), key_guard, token, key_watcher })
     }
 
     /// Sets a text that identifies the owner of this lease, such as its host and process ID.
@@ -386,11 +389,11 @@ impl Client {
     pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
         let mut places = Vec::new();
         let mut all_shared = true;
-        for (key, entry) in self.in_order(Queue::Lock, lock).await? {
+        for (key, entry) in self.read_queue(Queue::Lock, lock).await? {
             let is_shared = shares(&key, &entry);
             all_shared &= is_shared;
             let description = match entry.session {
-                Some(session) => self.bare().get(system::description(session)).await?,
+                Some(session) => self.without_prefix().get(system::description(session)).await?,
                 None => None,
             };
             let holds = places.is_empty() || all_shared;
@@ -407,7 +410,7 @@ impl Client {
     ///
     /// Fails like [`Client::range`].
     pub async fn leader(&self, election: &str) -> Result<Option<(Bytes, u64)>, ClientError> {
-        let candidates = self.in_order(Queue::Election, election).await?;
+        let candidates = self.read_queue(Queue::Election, election).await?;
         Ok(candidates.into_iter().next().map(|(_, entry)| (entry.value, entry.created.value())))
     }
 
@@ -419,7 +422,7 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_election(&self, election: &str) -> Result<Watch, ClientError> {
-        self.bare().watch(Range::prefix(Queue::Election.prefix(&self.name(election))), None).await
+        self.without_prefix().watch(Range::prefix(Queue::Election.prefix(&self.name(election))), None).await
     }
 
     /// Returns the values of the [registered](Lease::register) instances of a service, oldest first.
@@ -430,7 +433,7 @@ impl Client {
     ///
     /// Fails like [`Client::range`].
     pub async fn instances(&self, service: &str) -> Result<Vec<Bytes>, ClientError> {
-        let instances = self.in_order(Queue::Service, service).await?;
+        let instances = self.read_queue(Queue::Service, service).await?;
         Ok(instances.into_iter().map(|(_, entry)| entry.value).collect())
     }
 
@@ -442,7 +445,7 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_instances(&self, service: &str) -> Result<Watch, ClientError> {
-        self.bare().watch(Range::prefix(Queue::Service.prefix(&self.name(service))), None).await
+        self.without_prefix().watch(Range::prefix(Queue::Service.prefix(&self.name(service))), None).await
     }
 
     /// Returns the name of a queue in the cluster.
@@ -451,12 +454,12 @@ impl Client {
     }
 
     /// Reads a queue in its order.
-    pub(super) async fn in_order(
+    pub(super) async fn read_queue(
         &self,
         queue: Queue,
         name: &str,
     ) -> Result<Vec<(Bytes, Entry)>, ClientError> {
-        let mut entries = self.bare().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
+        let mut entries = self.without_prefix().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
         entries.retain(|(_, entry)| is_place(entry));
         entries.sort_by_key(|(_, entry)| entry.created);
         Ok(entries)

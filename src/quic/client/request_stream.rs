@@ -26,7 +26,7 @@ use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireE
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Time limit for receiving the next chunk of an answer that has begun.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
 /// does not leave half a frame in the stream.
@@ -35,12 +35,12 @@ pub(in crate::quic) struct RequestStream(Arc<Owner>);
 
 /// Ends the stream when its last user is dropped.
 struct Owner {
-    path: Arc<Path>,
+    shared_connection: Arc<SharedConnection>,
     shared: Arc<Shared>,
 }
 
 /// What the streams of one connection share.
-struct Path {
+struct SharedConnection {
     connection: Connection,
     writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake.
@@ -56,9 +56,9 @@ struct Shared {
     /// Wakes the writer.
     has_frames: Notify,
     /// The queue of the callers that wait for room in the buffer.
-    turn: tokio::sync::Mutex<()>,
+    waiters: tokio::sync::Mutex<()>,
     /// Wakes the first of them.
-    has_room: Notify,
+    has_space: Notify,
     /// Time at which more of a long answer has last arrived.
     progressed_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -73,7 +73,7 @@ struct PendingRequests {
     last_id: u64,
     /// Encoded requests that wait for the writer.
     frames: Vec<u8>,
-    answers: SortedMap<u64, oneshot::Sender<Reply>>,
+    reply_senders: SortedMap<u64, oneshot::Sender<Reply>>,
 }
 
 impl RequestStream {
@@ -85,8 +85,9 @@ impl RequestStream {
     ) -> Result<RequestStream, DialError> {
         let writer_queue = WriterQueue::default();
         let is_unused = Signal::new(false).set_on_drop(true);
-        let path = Path { connection: connection.clone(), writer_queue, generation, is_unused };
-        let stream = RequestStream::open_on(Arc::new(path), 0).await?;
+        let shared_connection =
+            SharedConnection { connection: connection.clone(), writer_queue, generation, is_unused };
+        let stream = RequestStream::open_on(Arc::new(shared_connection), 0).await?;
         stream.spawn(async move { node.lost().await.close(&connection) });
         Ok(stream)
     }
@@ -94,7 +95,7 @@ impl RequestStream {
     /// Runs a task until the connection is closed or has no streams.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let connection = self.connection().clone();
-        let is_unused = self.0.path.is_unused.signal.clone();
+        let is_unused = self.0.shared_connection.is_unused.signal.clone();
         spawn(async move {
             tokio::select! {
                 biased;
@@ -106,11 +107,11 @@ impl RequestStream {
     }
 
     pub(super) fn connection(&self) -> &Connection {
-        &self.0.path.connection
+        &self.0.shared_connection.connection
     }
 
     pub(super) fn generation(&self) -> u64 {
-        self.0.path.generation
+        self.0.shared_connection.generation
     }
 
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
@@ -119,24 +120,32 @@ impl RequestStream {
         was_rejected_for_certificate(&error).then(|| dial_error(&error))
     }
 
-    async fn open_on(path: Arc<Path>, priority: i32) -> Result<RequestStream, DialError> {
-        let (stream, replies) = path.connection.open_bi().await.map_err(|error| dial_error(&error))?;
+    async fn open_on(
+        shared_connection: Arc<SharedConnection>,
+        priority: i32,
+    ) -> Result<RequestStream, DialError> {
+        let (stream, replies) =
+            shared_connection.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, path.writer_queue.clone(), None)));
-        let replies = FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX);
+        spawn(Arc::clone(&shared).write_frames(FrameWriter::new(
+            stream,
+            shared_connection.writer_queue.clone(),
+            None,
+        )));
+        let replies = FrameReader::new(replies, CHUNK_TIMEOUT, FRAME_BYTES_MAX);
         spawn(Reader(Arc::clone(&shared)).deliver(replies.with_progress(Arc::clone(&shared.progressed_at))));
-        Ok(RequestStream(Arc::new(Owner { path, shared })))
+        Ok(RequestStream(Arc::new(Owner { shared_connection, shared })))
     }
 
     /// Opens another stream on the same connection.
     pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, DialError> {
-        RequestStream::open_on(Arc::clone(&self.0.path), priority).await
+        RequestStream::open_on(Arc::clone(&self.0.shared_connection), priority).await
     }
 
     /// Returns the number of requests that wait for an answer.
     pub(in crate::quic) fn waiting(&self) -> usize {
-        lock(&self.0.shared.pending).answers.len()
+        lock(&self.0.shared.pending).reply_senders.len()
     }
 
     /// Returns the time at which more of a long answer has last arrived.
@@ -149,17 +158,17 @@ impl RequestStream {
     }
 
     /// Sends a request, and waits for its reply.
-    pub(in crate::quic) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+    pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
         let shared = &*self.0.shared;
         if shared.must_wait() {
-            Box::pin(shared.room()).await;
+            Box::pin(shared.wait_for_space()).await;
         }
-        let (answer, answered) = oneshot::channel();
-        let pending = PendingRequest { shared, id: self.queue(request, answer)? };
-        let answered = answered.await;
+        let (reply_sender, reply) = oneshot::channel();
+        let pending = PendingRequest { shared, id: self.queue(request, reply_sender)? };
+        let reply = reply.await;
         // The task that has answered or dropped the request has also removed it.
         core::mem::forget(pending);
-        answered.map_err(|_| {
+        reply.map_err(|_| {
             let closed = self.connection().close_reason();
             let is_unread =
                 lock(&shared.pending).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
@@ -168,7 +177,7 @@ impl RequestStream {
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn queue(&self, request: Request, answer: oneshot::Sender<Reply>) -> Result<u64, Failure> {
+    fn queue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
         let shared = &self.0.shared;
         let mut pending = lock(&shared.pending);
         if pending.is_closed {
@@ -187,7 +196,7 @@ impl RequestStream {
             };
             return Err(Failure::TooLarge(HEADER_BYTES + length));
         }
-        pending.answers.insert(id, answer);
+        pending.reply_senders.insert(id, reply_sender);
         if is_first {
             shared.has_frames.notify_one();
         }
@@ -228,7 +237,7 @@ struct PendingRequest<'a> {
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        lock(&self.shared.pending).answers.remove(&self.id);
+        lock(&self.shared.pending).reply_senders.remove(&self.id);
     }
 }
 
@@ -240,21 +249,21 @@ impl Shared {
 
     /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
     fn must_wait(&self) -> bool {
-        self.is_full() || self.turn.try_lock().is_err()
+        self.is_full() || self.waiters.try_lock().is_err()
     }
 
     /// Waits until the buffer has room, behind the callers that wait already.
-    async fn room(&self) {
-        let _guard = self.turn.lock().await;
+    async fn wait_for_space(&self) {
+        let _guard = self.waiters.lock().await;
         while self.is_full() {
-            self.has_room.notified().await;
+            self.has_space.notified().await;
         }
     }
 
     fn close(&self) {
         lock(&self.pending).is_closed = true;
         self.has_frames.notify_one();
-        self.has_room.notify_one();
+        self.has_space.notify_one();
     }
 
     async fn write_frames(self: Arc<Shared>, mut stream: FrameWriter) {
@@ -267,7 +276,7 @@ impl Shared {
                 core::mem::swap(&mut batch, &mut pending.frames);
                 is_closed = pending.is_closed;
             }
-            self.has_room.notify_one();
+            self.has_space.notify_one();
             if stream.write_batch(&mut batch).await != Ok(true) {
                 return self.close();
             }
@@ -286,9 +295,9 @@ impl Reader {
                 lock(&self.0.pending).has_goodbye = true;
                 break;
             }
-            let caller = lock(&self.0.pending).answers.remove(&id);
-            if let Some(answer) = caller {
-                let _ = answer.send(reply);
+            let caller = lock(&self.0.pending).reply_senders.remove(&id);
+            if let Some(reply_sender) = caller {
+                let _ = reply_sender.send(reply);
             }
         }
     }
@@ -297,7 +306,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.0.close();
-        lock(&self.0.pending).answers.clear();
+        lock(&self.0.pending).reply_senders.clear();
     }
 }
 
@@ -312,10 +321,10 @@ mod tests {
         let shared = Shared::default();
         let mut context = Context::from_waker(Waker::noop());
         lock(&shared.pending).frames.resize(QUEUED_BYTES_MAX, 0);
-        let mut callers = [(); 3].map(|()| Box::pin(shared.room()));
+        let mut callers = [(); 3].map(|()| Box::pin(shared.wait_for_space()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
         lock(&shared.pending).frames.clear();
-        shared.has_room.notify_one();
+        shared.has_space.notify_one();
         let [canceled, others @ ..] = callers;
         drop(canceled);
         for mut caller in others {

@@ -21,38 +21,38 @@ const WAIT_MAX: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(super) struct Rounds(Mutex<Weak<Round>>);
 
-/// Batches that leave together. The round is over when all of them have dropped it.
+/// Batches that leave together. The round is complete when all of them have dropped it.
 pub(super) struct Round {
-    over: SetOnDrop<bool>,
-    /// Whether the round before is over.
-    before: Option<Signal<bool>>,
-    leaves_by: Instant,
-    has_left: AtomicBool,
+    is_complete: SetOnDrop<bool>,
+    /// Whether the previous round is complete.
+    previous: Option<Signal<bool>>,
+    send_deadline: Instant,
+    is_sent: AtomicBool,
 }
 
 impl Rounds {
     /// Waits until the next round leaves.
     pub(super) async fn wait(&self) -> Arc<Round> {
         let round = self.join();
-        if let Some(before) = &round.before {
-            let _ = timeout_at(round.leaves_by, before.raised()).await;
+        if let Some(previous) = &round.previous {
+            let _ = timeout_at(round.send_deadline, previous.raised()).await;
         }
         // The callers that were just acknowledged queue their next records, and then their writers join.
         yield_now().await;
         yield_now().await;
-        round.has_left.store(true, Ordering::Relaxed);
+        round.is_sent.store(true, Ordering::Relaxed);
         round
     }
 
     fn join(&self) -> Arc<Round> {
         let mut last = lock(&self.0);
-        let before = match last.upgrade() {
-            Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
-            before => before.map(|before| before.over.signal.clone()),
+        let previous = match last.upgrade() {
+            Some(open) if !open.is_sent.load(Ordering::Relaxed) => return open,
+            previous => previous.map(|previous| previous.is_complete.signal.clone()),
         };
-        let over = Signal::new(false).set_on_drop(true);
-        let leaves_by = Instant::now() + WAIT_MAX;
-        let round = Arc::new(Round { over, before, leaves_by, has_left: AtomicBool::new(false) });
+        let is_complete = Signal::new(false).set_on_drop(true);
+        let send_deadline = Instant::now() + WAIT_MAX;
+        let round = Arc::new(Round { is_complete, previous, send_deadline, is_sent: AtomicBool::new(false) });
         *last = Arc::downgrade(&round);
         round
     }

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{Pending, Stage};
-use super::{Kind, committed};
+use super::{RequestKind, committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
@@ -20,9 +20,9 @@ use crate::node::{Reply, Request};
 use crate::quic::Client;
 
 /// Delay before a failed request is repeated.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay before a denied release is repeated.
-const DENIED_PAUSE: Duration = Duration::from_secs(1);
+const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that a client releases in the background.
 pub(super) enum Held {
@@ -62,12 +62,12 @@ pub(super) enum Held {
 pub struct ClientSession {
     /// Ends the session with the last clone, if it is that of a lease.
     #[expect(dead_code, reason = "it does its work when it is dropped")]
-    ending: Option<Arc<SessionGuard>>,
+    end_on_drop: Option<Arc<SessionGuard>>,
     client: Client,
     id: LogIndex,
     numbers: Arc<Mutex<Numbers>>,
     /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
-    turn: Arc<AsyncMutex<()>>,
+    numbering_lock: Arc<AsyncMutex<()>>,
     /// Notified when a command has completed.
     freed: Arc<Notify>,
     /// Whether the commands of this clone release something, so that a draining client still sends them.
@@ -92,10 +92,10 @@ impl Drop for SessionGuard {
 
 impl ClientSession {
     /// Returns the session with a guard that ends it.
-    pub(super) fn ending_when_dropped(self) -> ClientSession {
+    pub(super) fn with_end_on_drop(self) -> ClientSession {
         let _lease = self.client.shared.lifecycle.leases.begin();
-        let ending = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease };
-        ClientSession { ending: Some(Arc::new(ending)), ..self }
+        let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease };
+        ClientSession { end_on_drop: Some(Arc::new(end_on_drop)), ..self }
     }
 
     /// Returns a clone whose commands a draining client still sends.
@@ -112,12 +112,12 @@ impl ClientSession {
             match self.try_release(&held).await {
                 Ok(()) | Err(ClientError::Closed) => return,
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) if self.is_valid() => {
-                    sleep(PAUSE).await
+                    sleep(RETRY_DELAY).await
                 }
                 Err(_) => break,
             }
         }
-        let session = ClientSession { ending: None, ..self.clone() };
+        let session = ClientSession { end_on_drop: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
                 if session.time().is_long_over(session.client.now()) {
@@ -126,7 +126,7 @@ impl ClientSession {
                 if session.try_release(&held).await.is_ok() {
                     return;
                 }
-                sleep(DENIED_PAUSE).await;
+                sleep(DENIED_RETRY_DELAY).await;
             }
         });
     }
@@ -154,11 +154,11 @@ impl ClientSession {
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
         let _release = self.client.begin_release();
-        self.client.refuse_from(Stage::Stopping).await?;
+        self.client.fail_if_reached(Stage::Stopping).await?;
         if lock(&self.numbers).is_finished() {
             return Ok(());
         }
-        let until = self.client.now() + self.client.patience();
+        let until = self.client.now() + self.client.request_timeout();
         self.send(Ticket::END, &Bytes::new(), until).await?;
         lock(&self.numbers).finish();
         self.freed.notify_waiters();
@@ -208,21 +208,21 @@ impl ClientSession {
     async fn propose_any(&self, command: Bytes) -> Result<Committed, ClientError> {
         let _write =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
-        let mut is_again = false;
+        let mut is_retry = false;
         let mut until = None;
         loop {
-            let number = self.begin(is_again).await?;
-            let until = *until.get_or_insert_with(|| self.client.now() + self.client.patience());
+            let number = self.begin(is_retry).await?;
+            let until = *until.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
             if let Some(reply) = self.send(number.number, &command, until).await? {
                 return committed(reply);
             }
-            is_again = true;
+            is_retry = true;
         }
     }
 
     /// Renews a lease. Waits for no other command.
     pub(super) async fn renew_lease(&self) -> Result<(), ClientError> {
-        let until = self.client.now() + self.client.patience();
+        let until = self.client.now() + self.client.request_timeout();
         self.send(Numbers::RENEWAL, &Bytes::new(), until).await.map(drop)
     }
 
@@ -232,16 +232,16 @@ impl ClientSession {
             let ticket = lock(&self.numbers).ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
-        let (reply, call) = self.client.carry_out_until(until, &request, Kind::Admitted).await?;
+        let (reply, call) = self.client.call_until(until, &request, RequestKind::Admitted).await?;
         lock(&self.numbers).answered(self.client.now(), number, reply, &call)
     }
 
     /// Assigns the next number as soon as one is available.
-    async fn begin(&self, is_again: bool) -> Result<InFlightGuard<'_>, ClientError> {
-        let _guard = self.turn.lock().await;
+    async fn begin(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
+        let _guard = self.numbering_lock.lock().await;
         loop {
             let freed = self.freed.notified();
-            let number = lock(&self.numbers).begin(is_again)?;
+            let number = lock(&self.numbers).begin(is_retry)?;
             if let Some(number) = number {
                 return Ok(InFlightGuard { session: self, number });
             }
@@ -252,7 +252,7 @@ impl ClientSession {
     /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits`, a barrier participant then
     /// waits until the others have left. Returns whether the entry still existed.
     pub(super) async fn leave(&self, mut place: Place, waits: bool) -> Result<bool, ClientError> {
-        self.client.refuse_from(Stage::Stopping).await?;
+        self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.releasing();
         place.leave(&lock(&self.numbers));
         let removal = loop {
@@ -267,7 +267,7 @@ impl ClientSession {
             Err(ClientError::SessionExpired) => return Ok(false),
             done => done?,
         };
-        let was_there = place.removed(&done, waits).is_ok();
+        let existed = place.removed(&done, waits).is_ok();
         match session.follow(&mut place, None).await {
             Err(ClientError::Closed) if waits => Err(ClientError::Unknown(
                 "the participant has left the barrier, but its client was closed before the others had"
@@ -275,28 +275,28 @@ impl ClientSession {
             )),
             Err(error) if waits => Err(error),
             // Without a wait, the remaining steps are only cleanup.
-            Ok(()) | Err(_) => Ok(was_there),
+            Ok(()) | Err(_) => Ok(existed),
         }
     }
 
-    /// Runs the queries and transactions of a queue entry until it may proceed. Waits at most `patience` for other
+    /// Runs the queries and transactions of a queue entry until it may proceed. Waits at most `wait_timeout` for other
     /// participants.
     pub(super) async fn follow(
         &self,
         place: &mut Place,
-        patience: Option<Duration>,
+        wait_timeout: Option<Duration>,
     ) -> Result<(), ClientError> {
-        let mut gives_up = None;
+        let mut deadline = None;
         loop {
             let answered = if let Some(change) = place.change() {
                 self.execute(&change).await.map(|done| place.changed(&done))
             } else if let Some(query) = place.query() {
                 let answer = |answer: &Answered| Ok(((), place.answered(answer.applied, &answer.answer)?));
-                let answered = self.client.ask_map_for(&query, answer);
+                let answered = self.client.query_store_with(&query, answer);
                 if matches!(query, Query::Watch { .. })
-                    && let Some(patience) = patience
+                    && let Some(wait_timeout) = wait_timeout
                 {
-                    let until = *gives_up.get_or_insert_with(|| TokioInstant::now() + patience);
+                    let until = *deadline.get_or_insert_with(|| TokioInstant::now() + wait_timeout);
                     timeout_at(until, answered).await.map_err(|_| ClientError::NotFree)?
                 } else {
                     answered.await
@@ -310,7 +310,7 @@ impl ClientSession {
                     if !self.is_valid() {
                         return Err(ClientError::LeaseLost);
                     }
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 answered => answered?,
             }
@@ -353,18 +353,18 @@ impl Client {
     /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
     /// `docs/operate/access.md#sessions`.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
-        let until = self.now() + self.patience();
+        let until = self.now() + self.request_timeout();
         let request = || Request::Propose(Proposal::Open { lifetime });
-        match self.carry_out_until(until, &request, Kind::Plain).await? {
+        match self.call_until(until, &request, RequestKind::Plain).await? {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
                 Ok(ClientSession {
-                    ending: None,
+                    end_on_drop: None,
                     client: self.clone(),
                     id,
                     numbers: Arc::new(Mutex::new(numbers)),
-                    turn: Arc::default(),
+                    numbering_lock: Arc::default(),
                     freed: Arc::default(),
                     is_releasing: false,
                 })

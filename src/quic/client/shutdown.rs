@@ -72,15 +72,15 @@ impl Client {
     }
 
     /// Fails if the shutdown has reached a stage.
-    pub(super) async fn refuse_from(&self, stage: Stage) -> Result<(), ClientError> {
-        if self.has_reached(stage) { refuse().await } else { Ok(()) }
+    pub(super) async fn fail_if_reached(&self, stage: Stage) -> Result<(), ClientError> {
+        if self.has_reached(stage) { closed_error().await } else { Ok(()) }
     }
 
     /// Admits a new write. A shutdown waits until the result is dropped.
     pub(super) async fn begin_write(&self) -> Result<Pending, ClientError> {
         match self.shared.lifecycle.admit() {
             Some(write) => Ok(write),
-            None => refuse().await,
+            None => closed_error().await,
         }
     }
 
@@ -129,7 +129,7 @@ impl Client {
 }
 
 /// Returns the error of a closed client. It yields first, so that a caller that retries every error cannot block its thread.
-async fn refuse<T>() -> Result<T, ClientError> {
+async fn closed_error<T>() -> Result<T, ClientError> {
     yield_now().await;
     Err(ClientError::Closed)
 }
@@ -143,7 +143,7 @@ impl WeakClient {
         Some(Client {
             shared,
             namespace: Namespace::default(),
-            patience: super::DEFAULT_TIMEOUT,
+            request_timeout: super::DEFAULT_TIMEOUT,
             operation: None,
         })
     }

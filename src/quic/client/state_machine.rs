@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Recorded;
 use super::lifecycle::Stage;
-use super::session::PAUSE;
+use super::session::RETRY_DELAY;
 use crate::application::kv::{Answer, Query, Range, decode_answer};
 use crate::base::id::{LogIndex, PeerName};
 use crate::node::protocol::request::NodeRequest;
@@ -42,7 +42,7 @@ impl Client {
         let reply = self.request(address, NodeRequest::Health.into()).await?;
         match Health::of_reply(&reply) {
             Some(health) => Ok(Some(health)),
-            None => machine_in(reply).map(|_| None),
+            None => machine_status_of(reply).map(|_| None),
         }
     }
 
@@ -57,7 +57,7 @@ impl Client {
         &self,
         address: &PeerName,
     ) -> Result<Option<MachineStatus>, ClientError> {
-        machine_in(self.request(address, NodeRequest::Health.into()).await?)
+        machine_status_of(self.request(address, NodeRequest::Health.into()).await?)
     }
 
     /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
@@ -82,7 +82,7 @@ impl Client {
         loop {
             let reply = self.request(address, request.into()).await?;
             let unreadable = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
-            let status = machine_in(reply)?.ok_or_else(outdated)?;
+            let status = machine_status_of(reply)?.ok_or_else(outdated)?;
             let wanted = *wanted.get_or_insert(status.applied);
             if status.snapshot >= wanted {
                 return Ok(status.snapshot);
@@ -92,7 +92,7 @@ impl Client {
             {
                 return Err(ClientError::StateUnreadable(index));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             request = NodeRequest::Health;
         }
     }
@@ -140,12 +140,12 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if the request was not sent, and [`ClientError::Unknown`] if no reply
     /// arrived. A rejection is returned as a reply, not as an error.
     pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
-        self.refuse_from(Stage::Stopping).await?;
-        Ok(self.attempt(address, request, Instant::now() + self.patience()).await?)
+        self.fail_if_reached(Stage::Stopping).await?;
+        Ok(self.attempt(address, request, Instant::now() + self.request_timeout()).await?)
     }
 
     /// Checks that the cluster has the key-value store, so that its commands never reach another state machine.
-    pub(super) async fn must_have_map(&self) -> Result<(), ClientError> {
+    pub(super) async fn require_store(&self) -> Result<(), ClientError> {
         if self.shared.has_map.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Client {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-fn machine_in(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
+fn machine_status_of(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {
         Reply::Answer { .. } => Ok(reply.node_answer()),
         Reply::Rejected(rejection) => Err(rejection.into()),

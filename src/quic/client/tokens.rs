@@ -21,7 +21,7 @@ use crate::quic::tls::token::{JoinToken, Secret, authority_hash};
 use crate::raft::Step;
 
 /// Delay before the leader is asked again whether a change is applied.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reason why a request about join tokens failed.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request. The cluster may have stored the token anyway, but
     /// it cannot be used, because its secret is lost.
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
-        let token = self.draw_token()?;
+        let token = self.random_token()?;
         let authority = token.authority;
         self.enroll(EnrollmentRequest::Change(Change::Create {
             key: token.public_key(),
@@ -88,7 +88,7 @@ impl Client {
     ///
     /// Fails like [`Client::own_grants`], and without an operator certificate.
     pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
-        let (_, answer) = self.ask_about_access(AccessQuery::TokenAuthorities).await?;
+        let (_, answer) = self.query_access(AccessQuery::TokenAuthorities).await?;
         let AccessAnswer::TokenAuthorities(tokens) = answer else { return Err(unexpected(&answer)) };
         let credentials = self.credentials();
         let trusted: Vec<_> =
@@ -126,17 +126,17 @@ impl Client {
         let EnrollmentResponse::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
         let first = waiting.first().map(|(node, _)| *node);
         let credentials = self.credentials();
-        waiting.retain(|(_, open)| authority.root_for(open.authority, &credentials).is_some());
+        waiting.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
         if waiting.is_empty()
             && let Some(node) = first
         {
             return Err(TokenError::OtherAuthority(node));
         }
         let client = self.begin_operation().await?;
-        for (node, open) in &waiting {
+        for (node, join) in &waiting {
             let root =
-                authority.root_for(open.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
-            let chain = authority.certify(*node, &credentials.identity().cluster, open.newcomer.key, root)?;
+                authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
+            let chain = authority.certify(*node, &credentials.identity().cluster, join.newcomer.key, root)?;
             client.enroll(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(waiting.into_iter().map(|(node, _)| node).collect())
@@ -150,7 +150,7 @@ impl Client {
     pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
         // This makes the leader the preferred node.
         self.members().await?;
-        let reply = self.carry_out(|| NodeRequest::Health.into()).await?;
+        let reply = self.call(|| NodeRequest::Health.into()).await?;
         Ok(Health::of_reply(&reply).map(|health| health.pending_joins).unwrap_or_default())
     }
 
@@ -177,9 +177,10 @@ impl Client {
         &self,
         joiner: JoiningNode,
     ) -> Result<Option<ReplacedMember>, TokenError> {
-        let own = self.shared.own_node.get().ok_or_else(|| ClientError::Unavailable("no node".to_owned()))?;
+        let local_node =
+            self.shared.local_node.get().ok_or_else(|| ClientError::Unavailable("no node".to_owned()))?;
         let reply = self
-            .request(&own.address, NodeRequest::Enroll(EnrollmentRequest::Preview(joiner)).into())
+            .request(&local_node.address, NodeRequest::Enroll(EnrollmentRequest::Preview(joiner)).into())
             .await?;
         let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
         match reply.node_answer() {
@@ -204,7 +205,7 @@ impl Client {
     }
 
     /// Generates a token that pins the CA of this client's certificate.
-    fn draw_token(&self) -> Result<JoinToken, TokenError> {
+    fn random_token(&self) -> Result<JoinToken, TokenError> {
         let failed = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let credentials = self.credentials();
         let mut secret = Secret::default();
@@ -228,18 +229,18 @@ impl Client {
 
     pub(in crate::quic) async fn enroll(
         &self,
-        order: EnrollmentRequest,
+        enrollment: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {
-        let is_change = matches!(order, EnrollmentRequest::Change(_));
+        let is_change = matches!(enrollment, EnrollmentRequest::Change(_));
         let client = if is_change { self.begin_operation().await? } else { self.clone() };
-        let request = Request::from(NodeRequest::Enroll(order));
-        let until = Instant::now() + self.patience();
+        let request = Request::from(NodeRequest::Enroll(enrollment));
+        let until = Instant::now() + self.request_timeout();
         while Instant::now() < until {
-            let reply = client.carry_out(|| request.clone()).await?;
+            let reply = client.call(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the request to its state machine.
             match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
-                EnrollmentResponse::Pending => sleep(PAUSE).await,
+                EnrollmentResponse::Pending => sleep(POLL_INTERVAL).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
                 answer @ (EnrollmentResponse::Done
                 | EnrollmentResponse::Admitted(..)

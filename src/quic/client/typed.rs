@@ -8,11 +8,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Kind;
+use super::RequestKind;
 use super::lifecycle::Stage;
-use super::session::PAUSE;
-use super::watch::INTERVAL;
-use super::{HELD_BACK_MAX, committed};
+use super::session::RETRY_DELAY;
+use super::watch::EMPTY_ANSWER_INTERVAL;
+use super::{LONG_POLL_MAX, committed};
 use crate::application::kv::Answer;
 use crate::application::typed::encoding::{
     self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_done,
@@ -110,7 +110,7 @@ impl Client {
     ///   applied.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
-        committed(self.carry_out(|| Request::Propose(Proposal::Command(command.clone()))).await?)
+        committed(self.call(|| Request::Propose(Proposal::Command(command.clone()))).await?)
     }
 
     /// Runs an encoded, linearizable query.
@@ -125,7 +125,7 @@ impl Client {
     ///
     /// A query changes nothing, so it never fails with [`ClientError::Unknown`].
     pub async fn query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(self.patience(), query, Kind::Plain).await
+        self.query_for(self.request_timeout(), query, RequestKind::Plain).await
     }
 
     /// Runs an encoded query as a long poll.
@@ -138,7 +138,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_for(HELD_BACK_MAX + self.patience(), query, Kind::LongPoll).await
+        self.query_for(LONG_POLL_MAX + self.request_timeout(), query, RequestKind::LongPoll).await
     }
 
     /// Waits until the node in this process has applied the log up to `index`, such as that of a [`Committed`] write.
@@ -148,7 +148,7 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if that takes longer than the client's timeout, or if the client is not that
     /// of a [`RaftNode`](crate::RaftNode).
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ClientError> {
-        self.ask_own(|| NodeRequest::AwaitApplied(index).into()).await.map(drop)
+        self.request_local(|| NodeRequest::AwaitApplied(index).into()).await.map(drop)
     }
 
     /// Runs an encoded query on the node in this process, as soon as that has applied the log up to `after`.
@@ -162,21 +162,24 @@ impl Client {
     pub async fn query_local(&self, after: LogIndex, query: Bytes) -> Result<Answered, ClientError> {
         check_length(&query)?;
         self.wait_applied(after).await?;
-        self.ask_own(|| Request::QueryStale { query: query.clone() }).await
+        self.request_local(|| Request::QueryStale { query: query.clone() }).await
     }
 
     /// Repeats a read at the node in this process until that answers it.
-    async fn ask_own(&self, request: impl Fn() -> Request + Sync) -> Result<Answered, ClientError> {
+    async fn request_local(&self, request: impl Fn() -> Request + Sync) -> Result<Answered, ClientError> {
         let unavailable = |reason: &str| ClientError::Unavailable(reason.to_owned());
-        let own = self
+        let local_node = self
             .shared
-            .own_node
+            .local_node
             .get()
             .ok_or_else(|| unavailable("this client has no node in its process"))?;
-        let deadline = Instant::now() + self.patience();
+        let deadline = Instant::now() + self.request_timeout();
         loop {
-            self.refuse_from(Stage::Stopping).await?;
-            match self.unless_closed(own.ask(self.shared.sender(), request(), deadline, true)).await? {
+            self.fail_if_reached(Stage::Stopping).await?;
+            match self
+                .unless_closed(local_node.request(self.shared.sender(), request(), deadline, true))
+                .await?
+            {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
                 Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
                     self.shared.back_off(deadline).await;
@@ -192,11 +195,16 @@ impl Client {
         }
     }
 
-    async fn query_for(&self, patience: Duration, query: Bytes, kind: Kind) -> Result<Answered, ClientError> {
+    async fn query_for(
+        &self,
+        timeout: Duration,
+        query: Bytes,
+        kind: RequestKind,
+    ) -> Result<Answered, ClientError> {
         check_length(&query)?;
-        let until = self.now() + patience;
+        let until = self.now() + timeout;
         let request = || Request::Query { query: query.clone() };
-        match self.carry_out_until(until, &request, kind).await? {
+        match self.call_until(until, &request, kind).await? {
             (Reply::Answer { applied, answer }, _) => Ok(Answered { applied, answer }),
             (other, _) => Err(ClientError::unexpected(&other)),
         }
@@ -240,9 +248,9 @@ impl<T: Messages> TypedClient<'_, T> {
     ///
     /// Fails like [`apply`](TypedClient::apply).
     pub async fn apply_indexed(&self, command: &T::Command) -> Result<(LogIndex, T::Answer), ClientError> {
-        let deadline = Instant::now() + self.client.patience();
+        let deadline = Instant::now() + self.client.request_timeout();
         let encoded = encoding::command::<T>(command)
-            .map_err(|error| unfit("the command cannot be encoded", &error))?;
+            .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
             let Committed { at, answer } = self.propose(encoded.clone()).await?;
             let applied = |problem: &str| {
@@ -257,20 +265,20 @@ impl<T: Messages> TypedClient<'_, T> {
                 }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
-                    return Err(unfit(&applied("cannot be encoded"), &reason));
+                    return Err(encoding_error(&applied("cannot be encoded"), &reason));
                 }
-                Err(error) => return Err(unfit(&applied("cannot be decoded"), &error)),
+                Err(error) => return Err(encoding_error(&applied("cannot be decoded"), &error)),
             };
-            if Instant::now() + PAUSE >= deadline {
+            if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(ClientError::VersionTooLow { needed, in_force });
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
     async fn version_without_machine(&self) -> Result<u16, ClientError> {
-        let reply = self.client.carry_out(|| NodeRequest::Health.into()).await?;
+        let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status = reply.node_answer();
         let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
         T::supported().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
@@ -282,7 +290,7 @@ impl<T: Messages> TypedClient<'_, T> {
         let problem = format!("the cluster cannot decode this {what}");
         match check_round_trip(value, T::depth_max()) {
             Ok(()) => ClientError::Answer(format!("{problem}, so its nodes have another type for it")),
-            Err(error) => unfit(&problem, &error),
+            Err(error) => encoding_error(&problem, &error),
         }
     }
 
@@ -300,8 +308,8 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Returns [`ClientError::Answer`] if the cluster cannot decode the query or the client cannot decode the reply.
     /// Otherwise fails like [`Client::query`].
     pub async fn query(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
-        let ask = |query| self.client.query(query);
-        self.ask(query, Mode::Now, ask)
+        let send = |query| self.client.query(query);
+        self.send_query(query, Mode::Now, send)
             .await?
             .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
     }
@@ -314,8 +322,8 @@ impl<T: Messages> TypedClient<'_, T> {
     ///
     /// Fails like [`query`](TypedClient::query), and like [`Client::query_local`].
     pub async fn query_local(&self, after: LogIndex, query: &T::Query) -> Result<T::Reply, ClientError> {
-        let ask = |query| self.client.query_local(after, query);
-        self.ask(query, Mode::Now, ask)
+        let send = |query| self.client.query_local(after, query);
+        self.send_query(query, Mode::Now, send)
             .await?
             .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
     }
@@ -330,8 +338,10 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Fails like [`query`](TypedClient::query).
     pub async fn watch(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
         loop {
-            let earliest = Instant::now() + INTERVAL;
-            if let Some(reply) = self.ask(query, Mode::Watch, |query| self.client.watch_query(query)).await? {
+            let earliest = Instant::now() + EMPTY_ANSWER_INTERVAL;
+            if let Some(reply) =
+                self.send_query(query, Mode::Watch, |query| self.client.watch_query(query)).await?
+            {
                 return Ok(reply);
             }
             sleep_until(earliest).await;
@@ -339,14 +349,15 @@ impl<T: Messages> TypedClient<'_, T> {
     }
 
     /// Sends a query with `send`. Returns `None` if it still waits.
-    async fn ask<F: Future<Output = Result<Answered, ClientError>>>(
+    async fn send_query<F: Future<Output = Result<Answered, ClientError>>>(
         &self,
         query: &T::Query,
         mode: Mode,
         send: impl Fn(Bytes) -> F,
     ) -> Result<Option<T::Reply>, ClientError> {
         let encode = |mode| {
-            encoding::query::<T>(query, mode).map_err(|error| unfit("the query cannot be encoded", &error))
+            encoding::query::<T>(query, mode)
+                .map_err(|error| encoding_error("the query cannot be encoded", &error))
         };
         let mut answer = send(encode(Some(mode))?).await?.answer;
         // A node of an earlier release knows no mode.
@@ -358,19 +369,21 @@ impl<T: Messages> TypedClient<'_, T> {
             Ok(QueryResult::Reply(reply)) => Ok(Some(reply)),
             Ok(QueryResult::Plain(reply)) if is_plain => Ok(Some(reply)),
             Ok(QueryResult::Waits) => Ok(None),
-            Ok(QueryResult::Unencodable(reason)) => Err(unfit("the reply cannot be encoded", &reason)),
+            Ok(QueryResult::Unencodable(reason)) => {
+                Err(encoding_error("the reply cannot be encoded", &reason))
+            }
             _ if answer.is_empty() => Err(Self::undecodable("query", query)),
             _ if !is_plain && Answer::decode(&answer) == Ok(Answer::Value(None)) => Err(ClientError::Answer(
                 "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
             )),
             Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected(&answer)),
-            Err(error) => Err(unfit("the reply cannot be decoded", &error)),
+            Err(error) => Err(encoding_error("the reply cannot be decoded", &error)),
         }
     }
 }
 
 /// Returns the error for a value that does not survive a round trip through bincode.
-fn unfit(problem: &str, reason: &impl core::fmt::Display) -> ClientError {
+fn encoding_error(problem: &str, reason: &impl core::fmt::Display) -> ClientError {
     ClientError::Answer(format!(
         "{problem}: {reason}; client and nodes need the same types, without `skip_serializing_if`, `flatten`, `tag`, \
          `untagged` or `serde_json::Value`"

@@ -14,7 +14,7 @@ use crate::client::{Answered, WatchPosition};
 use crate::quic::{Client, ClientError};
 
 /// Minimum interval between two empty answers. Only an overloaded node answers sooner.
-pub(super) const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const EMPTY_ANSWER_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A stream of the changes in a range of keys, created by [`Client::watch`].
 ///
@@ -81,7 +81,7 @@ impl Client {
 
     /// Queries the store. `answered` gets the answer, and also returns whether it contained anything new. A
     /// [`Query::Watch`] is sent as a long poll.
-    pub(super) async fn ask_map_for<T>(
+    pub(super) async fn query_store_with<T>(
         &self,
         query: &Query,
         answered: impl FnOnce(&Answered) -> Result<(T, bool), ClientError>,
@@ -89,9 +89,9 @@ impl Client {
         let Query::Watch { .. } = query else {
             return answered(&self.query(query.encode()).await?).map(|(found, _)| found);
         };
-        let earliest = Instant::now() + INTERVAL;
-        let (found, has_news) = answered(&self.watch_query(query.encode()).await?)?;
-        if !has_news {
+        let earliest = Instant::now() + EMPTY_ANSWER_INTERVAL;
+        let (found, has_changes) = answered(&self.watch_query(query.encode()).await?)?;
+        if !has_changes {
             sleep_until(earliest).await;
         }
         Ok(found)
@@ -116,10 +116,10 @@ impl Watch {
         let position = &mut self.position;
         let answered = |answer: &Answered| {
             let changes = position.answered(answer.applied, &answer.answer)?;
-            let has_news = !changes.changes.is_empty();
-            Ok((changes, has_news))
+            let has_changes = !changes.changes.is_empty();
+            Ok((changes, has_changes))
         };
-        Ok(self.client.namespace.changes(self.client.ask_map_for(&query, answered).await?))
+        Ok(self.client.namespace.changes(self.client.query_store_with(&query, answered).await?))
     }
 
     /// Returns the log index up to which all changes have been returned.

@@ -19,7 +19,7 @@ use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::Expected;
 
 /// Time without records from its node after which a read gives up its reservation, so that it blocks no other partition.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consumer {
     /// Like [`Consumer::next_within`], but waits until a share has room for the records. Drop the reservation with them.
@@ -49,7 +49,7 @@ impl Consumer {
             let before = self.reader.clone();
             let records = self.read_reserved(&mut reservation, wait).await?;
             bytes = records.iter().map(|it| size_of::<Consumed>() + records::length(&it.record)).sum();
-            share.note_read(bytes);
+            share.record_read(bytes);
             if reservation.resize(bytes) {
                 self.last_bytes = bytes;
                 return Ok((records, reservation));
@@ -71,15 +71,15 @@ impl Consumer {
         if !self.target.partitions.has_exchanges() {
             return Ok(true);
         }
-        let own = self.reader.offset();
-        let question = Question::Epoch(Consume { from: own.unwrap_or_default(), ..next });
+        let position = self.reader.offset();
+        let question = Question::Epoch(Consume { from: position.unwrap_or_default(), ..next });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
         let mut request = fetcher::begin(&self.target, Expected::default(), question);
         fetcher::wait(&self.target, &mut request).await?;
         match request.end().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
             Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
-                Ok(own.is_none() && start < end)
+                Ok(position.is_none() && start < end)
             }
             Err(late @ Unanswered::TooLate(_)) => Err(late.into()),
             // The read reports any other failure itself.
@@ -96,12 +96,12 @@ impl Consumer {
         let route = self.target.route().ok();
         let mut read = pin!(self.read_records(self.share.read_bytes(), wait));
         while reservation.bytes() > 0 {
-            if let Ok(read) = timeout(STALL, &mut read).await {
+            if let Ok(read) = timeout(STALL_TIMEOUT, &mut read).await {
                 return read;
             }
             let progressed =
-                route.as_ref().and_then(|route| partitions.exchanges().progressed(&route.address));
-            if progressed.is_none_or(|at| at.elapsed() >= STALL) {
+                route.as_ref().and_then(|route| partitions.exchanges().last_progress_at(&route.address));
+            if progressed.is_none_or(|at| at.elapsed() >= STALL_TIMEOUT) {
                 reservation.resize(0);
             }
         }

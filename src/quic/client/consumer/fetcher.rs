@@ -49,21 +49,22 @@ struct Prefetch {
 
 /// Sends a read, which may wait for records beyond the client's timeout.
 pub(super) fn begin(target: &Target, expected: Expected, question: Question) -> LeaderRequest {
-    let until = target.partitions.client().now() + patience(target, &question);
+    let until = target.partitions.client().now() + read_timeout(target, &question);
     LeaderRequest::begin(target, expected, question, until)
 }
 
 /// Waits until a read has ended.
 pub(super) async fn wait(target: &Target, request: &mut LeaderRequest) -> Result<(), Unanswered> {
-    request.wait(target, patience(target, request.question())).await
+    request.wait(target, read_timeout(target, request.question())).await
 }
 
-fn patience(target: &Target, question: &Question) -> Duration {
-    target.partitions.client().patience() + question.consume().map(|consume| consume.wait).unwrap_or_default()
+fn read_timeout(target: &Target, question: &Question) -> Duration {
+    target.partitions.client().request_timeout()
+        + question.consume().map(|consume| consume.wait).unwrap_or_default()
 }
 
 /// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
-fn serves(earlier: &Question, question: &Question) -> bool {
+fn can_replace(earlier: &Question, question: &Question) -> bool {
     let Some(earlier_read) = earlier.consume() else { return false };
     let Some(read) = question.consume() else { return false };
     discriminant(earlier) == discriminant(question)
@@ -89,13 +90,13 @@ impl Fetcher {
         checked: Option<Offset>,
     ) -> Result<RequestOutcome, Unanswered> {
         if let Some(from) = checked
-            && let Some(ended) = self.take_ahead(target, from).await?
+            && let Some(outcome) = self.take_ahead(target, from).await?
         {
-            return Ok(ended);
+            return Ok(outcome);
         }
         self.ahead.clear();
         if let Some(earlier) = &mut self.next
-            && serves(earlier.question(), &question)
+            && can_replace(earlier.question(), &question)
         {
             wait(target, earlier).await?;
             // Any other result may be old.

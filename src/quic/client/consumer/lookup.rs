@@ -58,7 +58,7 @@ impl Consumer {
     /// Fails like [`Consumer::next`]: with [`PartitionError::TopicReplaced`] if the consumer's position belongs to another topic
     /// or cluster, and with [`ConsumeFailure::TooLate`] for as long as a new leader does not know the high watermark.
     pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
-        offsets_in(self.ask(Question::Plain(PartitionRequest::Offsets)).await?)
+        offsets_of(self.request(Question::Plain(PartitionRequest::Offsets)).await?)
     }
 
     /// Returns an offset from which the consumer gets all records that were written at or after `time`.
@@ -88,7 +88,7 @@ impl Consumer {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
         let time = WallSeconds(time.0.saturating_sub(1));
         let range = if self.target.partitions.has_fencing() {
-            offsets_in(self.ask(Question::Search(time)).await?)?
+            offsets_of(self.request(Question::Search(time)).await?)?
         } else {
             self.offsets().await?
         };
@@ -121,7 +121,7 @@ impl Consumer {
         while low < high {
             let from = Offset::new(low.value().midpoint(high.value()));
             let consume = Consume { from, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
-            match self.ask(Question::Plain(PartitionRequest::Consume(consume))).await {
+            match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                     if is_late_enough(&batches[0]) {
                         high = batches[0].first.min(from);
@@ -163,13 +163,13 @@ impl Consumer {
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
         let client = self.target.partitions.client().clone();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
-        let until = client.now() + client.patience();
+        let until = client.now() + client.request_timeout();
         let mut epoch = match self.reader.checked_in() {
             Some(epoch) => Some(epoch),
             None => self.validate().await?,
         };
         // From here on, an attempt may have deleted the records.
-        let unsure = |failure| {
+        let closed_as_timeout = |failure| {
             if failure == PartitionError::from(ClientError::Closed).into() {
                 ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
             } else {
@@ -177,14 +177,14 @@ impl Consumer {
             }
         };
         loop {
-            match self.ask_in(epoch, Question::Delete(offset)).await {
+            match self.request_in_epoch(epoch, Question::Delete(offset)).await {
                 Err(ConsumeFailure::Refused(fenced @ PartitionRequestError::EpochFenced { .. })) => {
                     if client.now() >= until {
                         return Err(ConsumeFailure::TooLate(fenced.to_string()));
                     }
-                    epoch = self.validate().await.map_err(unsure)?;
+                    epoch = self.validate().await.map_err(closed_as_timeout)?;
                 }
-                answer => return Ok(offsets_in(answer.map_err(unsure)?)?.start),
+                answer => return Ok(offsets_of(answer.map_err(closed_as_timeout)?)?.start),
             }
         }
     }
@@ -195,7 +195,7 @@ impl Consumer {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         if position.is_bare() || position.offset() == Offset::default() {
             // There is no record to compare, but the answer identifies the cluster.
-            return match self.ask(Question::Epoch(Consume::FINDS_START)).await {
+            return match self.request(Question::Epoch(Consume::FINDS_START)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
                 Err(failure) => Err(failure),
             };
@@ -218,12 +218,12 @@ impl Consumer {
         Ok(probe.reader.checked_in())
     }
 
-    async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
-        self.ask_in(None, question).await
+    async fn request(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
+        self.request_in_epoch(None, question).await
     }
 
     /// Sends a request about the partition of the position, if there is one. With an `epoch`, only that leader gets it.
-    async fn ask_in(
+    async fn request_in_epoch(
         &mut self,
         epoch: Option<LeaderEpoch>,
         question: Question,
@@ -237,26 +237,26 @@ impl Consumer {
         }
         let mut request = fetcher::begin(&self.target, expected, question);
         fetcher::wait(&self.target, &mut request).await?;
-        let ended = request.end();
-        if self.is_replaced(&ended) {
+        let outcome = request.end();
+        if self.is_replaced(&outcome) {
             self.stopped = Some((Discontinuity::Replaced, Reader::new(StartAt::Earliest)));
             return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
         }
-        if matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_))) {
-            self.id = ended.route.map(|route| route.partition).or(self.id);
+        if matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_))) {
+            self.id = outcome.route.map(|route| route.partition).or(self.id);
         }
-        Ok(ended.result?)
+        Ok(outcome.result?)
     }
 
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
-    fn is_replaced(&self, ended: &RequestOutcome) -> bool {
-        let is_answered = matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_)));
+    fn is_replaced(&self, outcome: &RequestOutcome) -> bool {
+        let is_answered = matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_)));
         if !is_answered {
-            return matches!(ended.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
+            return matches!(outcome.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         }
-        let Some(own) = self.position().and_then(RecordPosition::cluster) else { return false };
-        match ended.cluster {
-            Some(cluster) => cluster != own,
+        let Some(expected) = self.position().and_then(RecordPosition::cluster) else { return false };
+        match outcome.cluster {
+            Some(cluster) => cluster != expected,
             None => !self.target.partitions.has_exchanges(),
         }
     }
@@ -266,7 +266,7 @@ fn not_available() -> ConsumeFailure {
     ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string())
 }
 
-fn offsets_in(answer: Answer) -> Result<Offsets, ConsumeFailure> {
+fn offsets_of(answer: Answer) -> Result<Offsets, ConsumeFailure> {
     match answer {
         Answer::Offsets { start, high_watermark, end, followers } => {
             Ok(Offsets { start, high_watermark, end, followers })

@@ -33,7 +33,7 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Longest time that a node waits.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
-const BYTES: u32 = READ_BYTES_MAX;
+const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
 
 /// Adds what a caller wants of a batch, from an offset on, to its result.
 type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
@@ -273,7 +273,7 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.read_records(BYTES, wait.min(WAIT_MAX)).await
+        self.read_records(FETCH_BYTES_MAX, wait.min(WAIT_MAX)).await
     }
 
     /// Like [`Consumer::next_within`], but returns whole batches as they are stored. Their checksums are verified.
@@ -285,7 +285,7 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_batches(&mut self, wait: Duration) -> Result<Vec<Batch>, ConsumeFailure> {
-        self.read(BYTES, wait.min(WAIT_MAX), whole_batch).await
+        self.read(FETCH_BYTES_MAX, wait.min(WAIT_MAX), whole_batch).await
     }
 
     async fn read_records(&mut self, bytes: u32, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
@@ -317,7 +317,7 @@ impl Consumer {
     }
 
     async fn check_open(&self) -> Result<(), PartitionError> {
-        Ok(self.target.partitions.client().refuse_from(Stage::Stopping).await?)
+        Ok(self.target.partitions.client().fail_if_reached(Stage::Stopping).await?)
     }
 
     /// Returns the reader's next request.
@@ -371,7 +371,7 @@ impl Consumer {
         };
         if matches!(answer, Err(PartitionRequestError::Malformed(_)))
             && let Some(consume) = consume
-            && let Some(intact) = self.ask_followers(&route, consume).await
+            && let Some(intact) = self.fetch_from_followers(&route, consume).await
         {
             answer = Ok(intact);
         }
@@ -418,20 +418,20 @@ impl Consumer {
         answer: &mut Result<Answer, PartitionRequestError>,
         decode: Decode<T>,
     ) -> (Vec<T>, Option<ConsumeFailure>) {
-        let mut all = Vec::new();
-        let Ok(Answer::Consumed { batches, .. }) = answer else { return (all, None) };
-        let Some(from) = self.reader.offset() else { return (all, None) };
-        for place in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
-            match decode(&self.target.partitions, &batches[place], from, &mut all) {
+        let mut items = Vec::new();
+        let Ok(Answer::Consumed { batches, .. }) = answer else { return (items, None) };
+        let Some(from) = self.reader.offset() else { return (items, None) };
+        for index in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
+            match decode(&self.target.partitions, &batches[index], from, &mut items) {
                 Ok(()) => {}
-                Err(failure) if all.is_empty() => return (all, Some(failure)),
+                Err(failure) if items.is_empty() => return (items, Some(failure)),
                 Err(_) => {
-                    batches.truncate(place);
+                    batches.truncate(index);
                     break;
                 }
             }
         }
-        (all, None)
+        (items, None)
     }
 
     /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
@@ -478,7 +478,7 @@ impl Consumer {
     }
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.
-    async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
+    async fn fetch_from_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
         let client = self.target.partitions.client();
         let followers: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
             let others =
@@ -488,7 +488,8 @@ impl Consumer {
         for address in followers {
             let ask = PartitionRequest::Consume(Consume { from_anybody: true, wait: WAIT, ..consume });
             let request = Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask };
-            let reply = client.attempt(&address, request, Instant::now() + WAIT + client.patience()).await;
+            let reply =
+                client.attempt(&address, request, Instant::now() + WAIT + client.request_timeout()).await;
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
             {
@@ -513,12 +514,12 @@ fn whole_batch(
     _: &PartitionManager,
     batch: &Batch,
     _: Offset,
-    all: &mut Vec<Batch>,
+    items: &mut Vec<Batch>,
 ) -> Result<(), ConsumeFailure> {
     if !records::is_sound(&batch.records) {
         return Err(ConsumeFailure::Damaged { offset: batch.first, error: RecordsError::Checksum });
     }
-    all.push(batch.clone());
+    items.push(batch.clone());
     Ok(())
 }
 
@@ -526,7 +527,7 @@ fn records_of(
     partitions: &PartitionManager,
     batch: &Batch,
     from: Offset,
-    all: &mut Vec<Consumed>,
+    items: &mut Vec<Consumed>,
 ) -> Result<(), ConsumeFailure> {
     let offset = batch.first;
     let records = match records::decode(&batch.records, batch.count) {
@@ -536,7 +537,7 @@ fn records_of(
         }
         decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
     };
-    all.extend(Consumed::place(batch, records, from));
+    items.extend(Consumed::place(batch, records, from));
     Ok(())
 }
 

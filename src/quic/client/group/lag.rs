@@ -10,7 +10,7 @@ use crate::base::sorted_map::SortedMap;
 
 /// The lag of each partition.
 pub(super) struct Lags {
-    of: SortedMap<u32, Progress>,
+    by_partition: SortedMap<u32, Progress>,
     /// The sum for all members of the group in this process.
     gauge: Gauge,
 }
@@ -33,22 +33,22 @@ impl Lags {
     pub(super) fn new(group: &str, topic: &str) -> Lags {
         let gauge = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
         gauge.increment(0);
-        Lags { of: SortedMap::new(), gauge }
+        Lags { by_partition: SortedMap::new(), gauge }
     }
 
     /// Records a read that began at `first`. All earlier records are delivered.
-    pub(super) fn note_read(&mut self, number: u32, first: Offset, end: Offset) {
+    pub(super) fn record_read(&mut self, number: u32, first: Offset, end: Offset) {
         self.set(number, Some(Progress { next: first, end }));
     }
 
     /// Records the end of a partition. Reading begins at `first`, unless it has begun already.
-    pub(super) fn note_end(&mut self, number: u32, first: Offset, end: Offset) {
-        let known = self.of.get(&number).copied().unwrap_or(Progress { next: first, end });
+    pub(super) fn record_end(&mut self, number: u32, first: Offset, end: Offset) {
+        let known = self.by_partition.get(&number).copied().unwrap_or(Progress { next: first, end });
         self.set(number, Some(Progress { next: known.next, end: end.max(known.end) }));
     }
 
-    pub(super) fn note_delivered(&mut self, number: u32, next: Offset) {
-        self.set(number, self.of.get(&number).map(|known| Progress { next, end: known.end }));
+    pub(super) fn record_delivered(&mut self, number: u32, next: Offset) {
+        self.set(number, self.by_partition.get(&number).map(|known| Progress { next, end: known.end }));
     }
 
     pub(super) fn remove(&mut self, number: u32) {
@@ -56,19 +56,19 @@ impl Lags {
     }
 
     pub(super) fn clear(&mut self) {
-        for number in Vec::from_iter(self.of.keys().copied()) {
+        for number in Vec::from_iter(self.by_partition.keys().copied()) {
             self.remove(number);
         }
     }
 
     pub(super) fn all(&self) -> BTreeMap<u32, u64> {
-        self.of.iter().map(|(number, progress)| (*number, progress.lag())).collect()
+        self.by_partition.iter().map(|(number, progress)| (*number, progress.lag())).collect()
     }
 
     fn set(&mut self, number: u32, progress: Option<Progress>) {
         let before = match progress {
-            Some(progress) => self.of.insert(number, progress),
-            None => self.of.remove(&number),
+            Some(progress) => self.by_partition.insert(number, progress),
+            None => self.by_partition.remove(&number),
         };
         let old_lag = saturating_u32(before.map_or(0, Progress::lag));
         let new_lag = saturating_u32(progress.map_or(0, Progress::lag));

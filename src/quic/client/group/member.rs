@@ -19,13 +19,13 @@ use crate::quic::client::lifecycle::Stage;
 use crate::quic::task::boxed;
 
 /// Delay after a failure, and between two checks of the number of partitions.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let client = shared.positions.partitions.client();
     loop {
         let ended =
-            client.unless_closed(take_part(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
+            client.unless_closed(run_session(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
         {
             let mut state = shared.state();
             if let Some(member) = state.member.take() {
@@ -36,10 +36,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 state.lags.clear();
             }
             state.committed.get_or_insert(Err(ended.clone().err().unwrap_or(GroupFailure::Lost)));
-            shared.wakes_program.notify_one();
+            shared.wake_application.notify_one();
             if state.is_closing || client.has_reached(Stage::Draining) {
                 state.closed = Some(ended);
-                return shared.news.close();
+                return shared.events.close();
             }
         }
         tokio::select! {
@@ -51,19 +51,19 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 async fn wait_to_rejoin(shared: &Shared) {
-    sleep(PAUSE).await;
+    sleep(RETRY_DELAY).await;
     while is_evicted(shared, &shared.state()) {
-        shared.wakes_task.notified().await;
+        shared.wake_task.notified().await;
     }
 }
 
 /// Returns whether the application has not called for records for too long.
 fn is_evicted(shared: &Shared, state: &State) -> bool {
-    shared.evicts_at(state).is_some_and(|at| at <= shared.now())
+    shared.eviction_deadline(state).is_some_and(|at| at <= shared.now())
 }
 
 /// Takes part in the group for one session.
-async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
+async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let lease = shared.positions.map().lease(shared.options.settings.lifetime).await;
     let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
     shared.state().lags.clear();
@@ -73,7 +73,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let mut session = Session { shared, lease, memory, tasks: JoinSet::new(), readers: SortedMap::new() };
     let ended = session.drive().await;
     for number in session.readers.keys() {
-        shared.news.send(GroupEvent::Lost(*number));
+        shared.events.send(GroupEvent::Lost(*number));
     }
     if let Err(failure) = &ended
         && !failure.is_temporary()
@@ -95,7 +95,7 @@ struct Session<'a> {
 struct ReaderHandle {
     task: AbortHandle,
     /// Lets the reader continue after a batch.
-    continues: Arc<Notify>,
+    resume: Arc<Notify>,
 }
 
 impl Session<'_> {
@@ -115,9 +115,9 @@ impl Session<'_> {
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
-                let evicts_at = if is_leaving { None } else { shared.evicts_at(state) };
+                let eviction_deadline = if is_leaving { None } else { shared.eviction_deadline(state) };
                 let Member { group, .. } = state.member.as_mut().expect("only this task removes it");
-                if evicts_at.is_some_and(|at| at <= client.now()) {
+                if eviction_deadline.is_some_and(|at| at <= client.now()) {
                     tracing::warn!(
                         "leaving the group of topic {}: the application has stopped calling for records",
                         positions.topic
@@ -144,13 +144,13 @@ impl Session<'_> {
                         if let GroupOutput::Stop(number) = output {
                             state.lags.remove(number);
                         }
-                        self.carry_out(output);
+                        self.execute_output(output);
                     }
                 }
-                let next_check_at = client.now() + PAUSE;
-                [group.deadline(), evicts_at].into_iter().flatten().fold(next_check_at, Ord::min)
+                let next_check_at = client.now() + RETRY_DELAY;
+                [group.deadline(), eviction_deadline].into_iter().flatten().fold(next_check_at, Ord::min)
             };
-            shared.wakes_program.notify_one();
+            shared.wake_application.notify_one();
             tokio::select! {
                 biased;
                 Some(done) = self.tasks.join_next() => input = done.ok().transpose()?,
@@ -161,13 +161,13 @@ impl Session<'_> {
                 () = self.lease.expired() => {
                     return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
                 }
-                () = shared.wakes_task.notified() => {}
+                () = shared.wake_task.notified() => {}
                 () = sleep_until(client.wake_at(wake_at)) => {}
             }
         }
     }
 
-    fn carry_out(&mut self, output: GroupOutput) {
+    fn execute_output(&mut self, output: GroupOutput) {
         let shared = self.shared;
         let session = self.lease.session().releasing();
         match output {
@@ -185,23 +185,23 @@ impl Session<'_> {
                 }));
             }
             GroupOutput::Start { number, token, position } => {
-                let continues = Arc::default();
+                let resume = Arc::default();
                 let memory = self.memory.clone();
                 let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory };
-                let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&continues))));
-                self.readers.insert(number, ReaderHandle { task, continues });
-                shared.news.send(GroupEvent::Gained(number));
+                let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&resume))));
+                self.readers.insert(number, ReaderHandle { task, resume });
+                shared.events.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
                 if let Some(reader) = self.readers.get(&number) {
-                    reader.continues.notify_one();
+                    reader.resume.notify_one();
                 }
             }
             GroupOutput::Stop(number) => {
                 if let Some(reader) = self.readers.remove(&number) {
                     reader.task.abort();
                 }
-                shared.news.send(GroupEvent::Lost(number));
+                shared.events.send(GroupEvent::Lost(number));
             }
             GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),
         }
@@ -212,12 +212,12 @@ async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
     let query = position.query();
     let answered = |answer: &Answered| {
         let changes = position.answered(answer.applied, &answer.answer)?;
-        let has_news = !changes.changes.is_empty();
-        Ok((changes, has_news))
+        let has_changes = !changes.changes.is_empty();
+        Ok((changes, has_changes))
     };
-    let changes = client.ask_map_for(&query, answered).await.ok();
+    let changes = client.query_store_with(&query, answered).await.ok();
     if changes.is_none() {
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     GroupInput::Watched(changes)
 }

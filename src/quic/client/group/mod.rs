@@ -181,9 +181,9 @@ struct Shared {
     positions: GroupPositions,
     options: GroupOptions,
     state: Mutex<State>,
-    wakes_task: Notify,
-    wakes_program: Notify,
-    news: Events<GroupEvent>,
+    wake_task: Notify,
+    wake_application: Notify,
+    events: Events<GroupEvent>,
 }
 
 struct State {
@@ -197,7 +197,7 @@ struct State {
     /// Result of leaving the group.
     closed: Option<Result<(), GroupFailure>>,
     /// Time at which the last call for records has ended; `None` during a call.
-    polled: Option<Instant>,
+    last_polled_at: Option<Instant>,
     /// Whether processed records were lost with a session, and the application has not got any since.
     has_uncommitted: bool,
     /// Position after the last records that the application has got from each partition, in any session.
@@ -216,15 +216,15 @@ struct Polling<'a>(&'a Shared);
 
 impl Polling<'_> {
     fn begin(shared: &Shared) -> Polling<'_> {
-        shared.state().polled = None;
+        shared.state().last_polled_at = None;
         Polling(shared)
     }
 }
 
 impl Drop for Polling<'_> {
     fn drop(&mut self) {
-        self.0.state().polled = Some(self.0.now());
-        self.0.wakes_task.notify_one();
+        self.0.state().last_polled_at = Some(self.0.now());
+        self.0.wake_task.notify_one();
     }
 }
 
@@ -251,19 +251,19 @@ impl Shared {
 
     /// Fails once the client shuts down, which makes the member leave its group.
     async fn check_open(&self) -> Result<(), GroupFailure> {
-        Ok(self.positions.partitions.client().refuse_from(Stage::Draining).await?)
+        Ok(self.positions.partitions.client().fail_if_reached(Stage::Draining).await?)
     }
 
     /// Returns the time at which the member is evicted, unless the application calls for records.
-    fn evicts_at(&self, state: &State) -> Option<Instant> {
-        Some(state.polled? + self.options.poll_interval_max?)
+    fn eviction_deadline(&self, state: &State) -> Option<Instant> {
+        Some(state.last_polled_at? + self.options.poll_interval_max?)
     }
 
-    fn pass(&self, state: &mut State, input: GroupInput) {
+    fn handle_input(&self, state: &mut State, input: GroupInput) {
         if let Some(Member { group, .. }) = &mut state.member {
             group.handle(self.now(), input);
         }
-        self.wakes_task.notify_one();
+        self.wake_task.notify_one();
     }
 
     fn report(&self, failure: GroupFailure) {
@@ -273,7 +273,7 @@ impl Shared {
         if !has_permanent || !failure.is_temporary() {
             state.failure = Some(failure);
         }
-        self.wakes_program.notify_one();
+        self.wake_application.notify_one();
     }
 
     async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
@@ -281,7 +281,7 @@ impl Shared {
             let found = find(&mut self.state());
             match found {
                 Some(found) => return found,
-                None => self.wakes_program.notified().await,
+                None => self.wake_application.notified().await,
             }
         }
     }
@@ -318,7 +318,7 @@ impl GroupConsumer {
         let positions = GroupPositions::new(partitions, group, topic);
         positions.partitions.refresh().await?;
         positions.partitions.partitions(&positions.topic)?;
-        positions.map().must_have_map().await?;
+        positions.map().require_store().await?;
         if options.settings.begins_at_end {
             positions.begin_at_end().await?;
         }
@@ -328,7 +328,7 @@ impl GroupConsumer {
             committed: None,
             is_closing: false,
             closed: None,
-            polled: Some(positions.partitions.client().now()),
+            last_polled_at: Some(positions.partitions.client().now()),
             has_uncommitted: false,
             delivered: SortedMap::new(),
             lags: Lags::new(group, &positions.topic),
@@ -337,9 +337,9 @@ impl GroupConsumer {
             positions,
             options,
             state,
-            wakes_task: Notify::new(),
-            wakes_program: Notify::new(),
-            news: Events::new(),
+            wake_task: Notify::new(),
+            wake_application: Notify::new(),
+            events: Events::new(),
         });
         let task = spawn(member::run(Arc::clone(&shared))).abort_handle();
         Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
@@ -381,7 +381,7 @@ impl GroupConsumer {
         }
         self.finish();
         let _polling = Polling::begin(&self.shared);
-        self.shared.wakes_task.notify_one();
+        self.shared.wake_task.notify_one();
         let next = self.shared.wait_for(|state| {
             if self.shared.positions.partitions.client().has_reached(Stage::Draining) {
                 return Some(Err(ClientError::Closed.into()));
@@ -396,7 +396,7 @@ impl GroupConsumer {
             }
             state.has_uncommitted = false;
             if let Some(GroupRecords { position, .. }) = &records {
-                state.lags.note_delivered(position.partition().number, position.offset());
+                state.lags.record_delivered(position.partition().number, position.offset());
                 state.delivered.insert(position.partition().number, position.clone());
             }
             Some(Ok(records))
@@ -413,7 +413,7 @@ impl GroupConsumer {
         self.has_records = false;
         state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
         self.unfinished = None;
-        self.shared.pass(&mut state, GroupInput::Finished);
+        self.shared.handle_input(&mut state, GroupInput::Finished);
     }
 
     /// Marks the last returned records before `offset` as processed.
@@ -427,7 +427,7 @@ impl GroupConsumer {
         if let Some(Member { group, .. }) = &mut state.member {
             group.finish_before(self.shared.now(), offset);
         }
-        self.shared.wakes_task.notify_one();
+        self.shared.wake_task.notify_one();
     }
 
     /// Returns whether this member still reads the partition of these records.
@@ -512,7 +512,7 @@ impl GroupConsumer {
                     Some(offset) => group.commit_before(shared.now(), offset, changes.take()?),
                     None => group.handle(shared.now(), GroupInput::Commit(changes.take()?)),
                 }
-                shared.wakes_task.notify_one();
+                shared.wake_task.notify_one();
                 Some(Ok(()))
             }
             Some(_) | None => Some(Err(GroupFailure::Lost)),
@@ -536,7 +536,7 @@ impl GroupConsumer {
     /// The channel buffers 1,024 events. A slower subscriber gets `RecvError::Lagged` and misses the oldest.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
-        self.shared.news.subscribe()
+        self.shared.events.subscribe()
     }
 
     /// Commits the processed records and leaves the group, so that the other members take over immediately.
@@ -556,7 +556,7 @@ impl GroupConsumer {
                 return earlier;
             }
             state.is_closing = true;
-            self.shared.pass(&mut state, GroupInput::Leave);
+            self.shared.handle_input(&mut state, GroupInput::Leave);
             earlier
         };
         self.shared.wait_for(|state| state.closed.take()).await.and(earlier)

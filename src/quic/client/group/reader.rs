@@ -17,9 +17,9 @@ use crate::quic::client::consumer::{ConsumeFailure, Consumer};
 /// Time for which a node holds the read of a partition without new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// Delay after a failure, and between two checks of the end of a partition whose records wait for the application.
-const PAUSE: Duration = Duration::from_secs(4);
+const RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Delay while a new leader does not know the high watermark.
-const SHORT_PAUSE: Duration = Duration::from_millis(100);
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
@@ -29,8 +29,8 @@ pub(super) struct PartitionReader {
 }
 
 impl PartitionReader {
-    /// Reads from the group's position on, and waits for `continues` after each batch.
-    pub(super) async fn run<T>(self, committed: Option<RecordPosition>, continues: Arc<Notify>) -> T {
+    /// Reads from the group's position on, and waits for `resume` after each batch.
+    pub(super) async fn run<T>(self, committed: Option<RecordPosition>, resume: Arc<Notify>) -> T {
         let supplied = self.look_up().await;
         let delivered = self.shared.state().delivered.get(&self.number).cloned();
         if supplied.is_none()
@@ -47,13 +47,13 @@ impl PartitionReader {
             let first = consumer.position().map(RecordPosition::offset);
             let read = {
                 let read = pin!(consumer.next_in(&self.memory, wait));
-                if wait.is_zero() { self.watch_end(first, read).await } else { read.await }
+                if wait.is_zero() { self.track_lag_during(first, read).await } else { read.await }
             };
             let (records, _reservation) = match read {
                 Ok(read) => read,
                 Err(failure) => {
-                    if !self.continues_after(&mut consumer, failure) {
-                        sleep(PAUSE).await;
+                    if !self.try_skip(&mut consumer, failure) {
+                        sleep(RETRY_DELAY).await;
                     }
                     wait = Duration::ZERO;
                     continue;
@@ -63,7 +63,7 @@ impl PartitionReader {
             let position = match consumer.position() {
                 Some(position) if consumer.is_checked() => position,
                 Some(_) | None => {
-                    wait = PAUSE;
+                    wait = RETRY_DELAY;
                     continue;
                 }
             };
@@ -71,26 +71,26 @@ impl PartitionReader {
             {
                 let mut state = self.shared.state();
                 let next = records.first().map_or(position.offset(), |first| first.offset);
-                state.lags.note_read(self.number, next, consumer.high_watermark().max(position.offset()));
+                state.lags.record_read(self.number, next, consumer.high_watermark().max(position.offset()));
                 let read = GroupRecords { records, position: position.clone(), token: self.token };
-                self.shared.pass(&mut state, GroupInput::Read(read));
+                self.shared.handle_input(&mut state, GroupInput::Read(read));
             }
             if has_records {
-                self.watch_end(None, continues.notified()).await;
+                self.track_lag_during(None, resume.notified()).await;
             }
         }
     }
 
     /// Waits for something, and keeps the lag up to date meanwhile. `first` is the offset at which reading begins, if it has not.
-    async fn watch_end<T>(&self, first: Option<Offset>, awaited: impl Future<Output = T>) -> T {
+    async fn track_lag_during<T>(&self, first: Option<Offset>, awaited: impl Future<Output = T>) -> T {
         let watch = async {
             loop {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 // This future is large, and a member can have thousands of readers.
                 let offsets = Box::pin(async { self.consumer(None).offsets().await });
-                if let Ok(Ok(log)) = timeout(PAUSE, offsets).await {
+                if let Ok(Ok(log)) = timeout(RETRY_DELAY, offsets).await {
                     let first = first.unwrap_or_default().max(log.start);
-                    self.shared.state().lags.note_end(self.number, first, log.high_watermark);
+                    self.shared.state().lags.record_end(self.number, first, log.high_watermark);
                 }
             }
         };
@@ -138,7 +138,7 @@ impl PartitionReader {
                 Err(error) => error.to_string(),
             };
             self.shared.report(GroupFailure::Lookup { number, reason });
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -148,10 +148,10 @@ impl PartitionReader {
         let mut consumer = self.consumer(Some(delivered));
         while !consumer.is_checked() {
             match consumer.probe().await {
-                Ok(true) | Err(ConsumeFailure::TooLate(_)) => sleep(SHORT_PAUSE).await,
+                Ok(true) | Err(ConsumeFailure::TooLate(_)) => sleep(PROBE_RETRY_DELAY).await,
                 Ok(false) => {}
                 Err(failure @ ConsumeFailure::Differs { .. }) => {
-                    self.continues_after(&mut consumer, failure);
+                    self.try_skip(&mut consumer, failure);
                     break;
                 }
                 // The read at the group's position finds these itself, if they matter.
@@ -162,7 +162,7 @@ impl PartitionReader {
     }
 
     /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
-    fn continues_after(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
+    fn try_skip(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
         let number = self.number;
         let shared = &self.shared;
         let differs = matches!(
@@ -172,16 +172,16 @@ impl PartitionReader {
         let is_deleted = matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
         let stops = (differs && shared.options.settings.stops_at_difference)
             || (is_deleted && shared.options.stops_at_deletion);
-        let went_on: Option<Discontinuity> = if stops { None } else { consumer.skip_to_valid() };
-        if went_on == Some(Discontinuity::Replaced) {
+        let skipped: Option<Discontinuity> = if stops { None } else { consumer.skip_to_valid() };
+        if skipped == Some(Discontinuity::Replaced) {
             consumer.seek(self.start_of_unread());
         }
-        if let Some(discontinuity) = went_on {
+        if let Some(discontinuity) = skipped {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-            shared.news.send(GroupEvent::WentOn(number, discontinuity));
+            shared.events.send(GroupEvent::WentOn(number, discontinuity));
         } else {
             shared.report(GroupFailure::Partition { number, failure });
         }
-        went_on.is_some()
+        skipped.is_some()
     }
 }

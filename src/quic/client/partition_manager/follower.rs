@@ -16,7 +16,7 @@ use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
 
 /// Delay before the client contacts an unreachable cluster again.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A change of the metadata, from [`PartitionManager::subscribe`](crate::PartitionManager::subscribe).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -28,7 +28,7 @@ pub enum MetadataEvent {
 }
 
 /// Copy of the metadata, and the log index that it corresponds to.
-pub(super) struct Copy {
+pub(super) struct MetadataCopy {
     pub(super) at: LogIndex,
     pub(super) metadata: Metadata,
 }
@@ -37,32 +37,32 @@ pub(super) struct Copy {
 #[derive(Clone)]
 pub(super) struct Follower {
     pub(super) client: Client,
-    pub(super) copy: Arc<RwLock<Copy>>,
+    pub(super) copy: Arc<RwLock<MetadataCopy>>,
     /// Size of the cluster's ring, once that is final. It is `None` if each client decides.
     pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
     pub(super) at: Signal<LogIndex>,
-    pub(super) news: Arc<Events<MetadataEvent>>,
+    pub(super) events: Arc<Events<MetadataEvent>>,
 }
 
 impl Follower {
     pub(super) async fn run(self) {
         let _ = self.client.unless_closed(self.follow()).await;
-        self.news.close();
+        self.events.close();
     }
 
     async fn follow(&self) {
         loop {
             if self.learn_ring_size().await.is_err() {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
             let after = self.at.get();
             match self.client.watch_metadata(after).await {
                 Ok(Some(followed)) => self.execute(followed),
                 Ok(None) => match self.client.metadata().await {
                     Ok((at, metadata)) => self.replace(at, metadata),
-                    Err(_) => sleep(PAUSE).await,
+                    Err(_) => sleep(RETRY_DELAY).await,
                 },
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -71,7 +71,7 @@ impl Follower {
     pub(super) async fn learn_ring_size(&self) -> Result<(), ClientError> {
         let level = unpoisoned(self.copy.read()).metadata.feature_level();
         if self.virtual_nodes.get().is_none() && level >= SIZED_RINGS {
-            let reply = self.client.carry_out(|| NodeRequest::VirtualNodes.into()).await?;
+            let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
             let _ =
                 self.virtual_nodes.set(reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?);
         }
@@ -87,7 +87,7 @@ impl Follower {
                 let (_, deltas) = copy.metadata.replay(index, &command);
                 copy.at = index;
                 for delta in deltas {
-                    self.news.send(MetadataEvent::Changed(index, delta));
+                    self.events.send(MetadataEvent::Changed(index, delta));
                 }
             }
         }
@@ -99,9 +99,9 @@ impl Follower {
         let mut copy = unpoisoned(self.copy.write());
         if at > copy.at {
             if metadata != copy.metadata {
-                self.news.send(MetadataEvent::FetchedAnew(at));
+                self.events.send(MetadataEvent::FetchedAnew(at));
             }
-            *copy = Copy { at, metadata };
+            *copy = MetadataCopy { at, metadata };
             self.at.set(at);
         }
     }

@@ -23,7 +23,7 @@ use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::follower::{Copy, Follower, PAUSE};
+use self::follower::{Follower, MetadataCopy, RETRY_DELAY};
 use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
@@ -124,7 +124,7 @@ impl NewTopic {
 }
 
 impl TopicChanges {
-    fn are_made(&self, spec: &TopicSpec) -> bool {
+    fn are_applied(&self, spec: &TopicSpec) -> bool {
         self.min_in_sync.is_none_or(|min_in_sync| min_in_sync == spec.min_in_sync)
             && self.recovery.is_none_or(|recovery| recovery == spec.recovery)
             && self.retention.is_none_or(|retention| retention == spec.retention)
@@ -156,12 +156,12 @@ pub struct Route {
 /// Describes the settings in which a topic differs from the wanted one.
 fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
     let spec = &topic.spec;
-    let mut all = Vec::new();
-    let mut compare = |what: &str, is: &dyn fmt::Display, wanted: &dyn fmt::Display| {
-        let is = is.to_string();
+    let mut differences = Vec::new();
+    let mut compare = |setting: &str, actual: &dyn fmt::Display, wanted: &dyn fmt::Display| {
+        let actual = actual.to_string();
         let wanted = wanted.to_string();
-        if is != wanted {
-            all.push(format!("{what}: {is} instead of {wanted}"));
+        if actual != wanted {
+            differences.push(format!("{setting}: {actual} instead of {wanted}"));
         }
     };
     let unclean = |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
@@ -170,7 +170,7 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
     compare("minimum in-sync replicas", &spec.min_in_sync, &wanted.min_in_sync);
     compare("unclean elections", &unclean(spec), &unclean(wanted));
     compare("retention", &spec.retention, &wanted.retention);
-    all.join("; ")
+    differences.join("; ")
 }
 
 /// Manages the topics of a cluster, and finds the leaders of their partitions.
@@ -232,15 +232,15 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
-    copy: Arc<RwLock<Copy>>,
+    copy: Arc<RwLock<MetadataCopy>>,
     /// Log index that the copy corresponds to.
     at: Signal<LogIndex>,
-    news: Arc<Events<MetadataEvent>>,
-    follower: JoinHandle<()>,
+    events: Arc<Events<MetadataEvent>>,
+    follower_task: JoinHandle<()>,
     /// Updates the copy on a refresh, concurrently with that task.
-    updates: Follower,
+    updater: Follower,
     /// Time at which the last successful refresh began.
-    refreshed: tokio::sync::Mutex<Option<Instant>>,
+    last_refresh_at: tokio::sync::Mutex<Option<Instant>>,
     exchanges: Exchanges,
     budget: Budget,
     decoders: RwLock<SortedMap<u8, Arc<Decoder>>>,
@@ -248,7 +248,7 @@ pub struct PartitionManager {
 
 impl Drop for PartitionManager {
     fn drop(&mut self) {
-        self.follower.abort();
+        self.follower_task.abort();
     }
 }
 
@@ -260,18 +260,18 @@ impl PartitionManager {
     /// Fails like [`Client::metadata`].
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
         let (at, metadata) = client.metadata().await?;
-        let copy = Arc::new(RwLock::new(Copy { at, metadata }));
+        let copy = Arc::new(RwLock::new(MetadataCopy { at, metadata }));
         let at = Signal::new(at);
-        let news = Arc::new(Events::new());
-        let updates = Follower {
+        let events = Arc::new(Events::new());
+        let updater = Follower {
             client: client.clone(),
             copy: copy.clone(),
             at: at.clone(),
-            news: news.clone(),
+            events: events.clone(),
             virtual_nodes: Arc::default(),
         };
-        updates.learn_ring_size().await?;
-        if let Some(Some(count)) = updates.virtual_nodes.get()
+        updater.learn_ring_size().await?;
+        if let Some(Some(count)) = updater.virtual_nodes.get()
             && settings.virtual_nodes != *count
             && settings.virtual_nodes != VIRTUAL_NODES
         {
@@ -280,7 +280,7 @@ impl PartitionManager {
                 settings.virtual_nodes
             );
         }
-        let follower = spawn(updates.clone().run());
+        let follower_task = spawn(updater.clone().run());
         let exchanges = Exchanges::new(client.clone());
 
         Ok(PartitionManager {
@@ -288,10 +288,10 @@ impl PartitionManager {
             settings,
             copy,
             at,
-            news,
-            follower,
-            updates,
-            refreshed: tokio::sync::Mutex::default(),
+            events,
+            follower_task,
+            updater,
+            last_refresh_at: tokio::sync::Mutex::default(),
             exchanges,
             budget: Budget::default(),
             decoders: RwLock::default(),
@@ -330,10 +330,10 @@ impl PartitionManager {
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
         let client = self.client.begin_operation().await?;
-        let mut created = self.order_planned(&client, plan).await;
+        let mut created = self.propose_planned(&client, plan).await;
         if matches!(created, Err(PartitionError::Assign(_))) {
             self.refresh().await?;
-            created = self.order_planned(&client, plan).await;
+            created = self.propose_planned(&client, plan).await;
         }
         let created = match created {
             // The topic may exist already, even if there are too few active nodes for a new one.
@@ -373,7 +373,7 @@ impl PartitionManager {
             let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
             Ok(Command::AddPartitions { topic, from, assignments })
         };
-        match self.order_planned(&client, plan).await {
+        match self.propose_planned(&client, plan).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
                 if current == from.saturating_add(count) =>
@@ -399,11 +399,11 @@ impl PartitionManager {
         let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
-        match self.order(&client, command).await {
+        match self.propose(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
                 if self.with_metadata(|metadata| {
-                    metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))
+                    metadata.topic(topic).is_some_and(|it| changes.are_applied(&it.spec))
                 }) =>
             {
                 Ok(())
@@ -422,7 +422,7 @@ impl PartitionManager {
         let client = self.begin_change().await?;
         let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
         let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-        match self.order(&client, Command::DeleteTopic { topic }).await {
+        match self.propose(&client, Command::DeleteTopic { topic }).await {
             // The first copy of this command, or another command, has deleted the topic.
             Err(PartitionError::Refused(Refusal::TopicUnknown(_))) => Ok(()),
             done => done.map(|_| ()),
@@ -441,21 +441,21 @@ impl PartitionManager {
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let client = self.begin_change().await?;
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
-        let mut begun = None;
+        let mut plan_id = None;
         let length = Knob::PlanPart.or(PLAN_PART);
         for (number, part) in changes.chunks(length).enumerate() {
             let from = saturating_u32(number * length);
             let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
-            let which = match begun {
+            let position = match plan_id {
                 None => PlanPart::First { last },
                 Some(plan) => PlanPart::Further { plan, from },
             };
-            let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
-            let Outcome::Planned(plan) = self.order(&client, command).await? else { continue };
-            begun = Some(plan);
+            let command = Command::SubmitPlan { part: position, changes: part.to_vec(), is_last };
+            let Outcome::Planned(plan) = self.propose(&client, command).await? else { continue };
+            plan_id = Some(plan);
         }
-        Ok(begun)
+        Ok(plan_id)
     }
 
     /// Cancels the current rebalance plan, and returns its ID.
@@ -470,7 +470,7 @@ impl PartitionManager {
         let plan = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
             .ok_or(PartitionError::NoPlan)?;
-        self.order(&client, Command::CancelPlan { plan }).await?;
+        self.propose(&client, Command::CancelPlan { plan }).await?;
         Ok(plan)
     }
 
@@ -487,7 +487,7 @@ impl PartitionManager {
         for _ in 0..ATTEMPTS {
             let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
             let seen = seen.ok_or(PartitionError::NodeUnknown(node))?;
-            match self.order(&client, Command::SetDraining { node, seen, is_draining }).await {
+            match self.propose(&client, Command::SetDraining { node, seen, is_draining }).await {
                 Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
                 done => return done.map(|_| ()),
             }
@@ -563,7 +563,7 @@ impl PartitionManager {
     ///
     /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
-        let of_cluster = self.updates.virtual_nodes.get().copied().flatten();
+        let of_cluster = self.updater.virtual_nodes.get().copied().flatten();
         let mut ring = HashRing::new(of_cluster.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
@@ -609,7 +609,7 @@ impl PartitionManager {
     /// again. The channel closes with the client.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
-        self.news.subscribe()
+        self.events.subscribe()
     }
 
     /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
@@ -686,22 +686,24 @@ impl PartitionManager {
     }
 
     /// Refreshes a copy that lacks a topic or a partition. It retries through an outage, so the caller needs a deadline.
-    pub(super) async fn confirm_miss(&self, called: Instant) -> Result<(), ClientError> {
+    pub(super) async fn confirm_miss(&self, called_at: Instant) -> Result<(), ClientError> {
         loop {
-            match self.refresh_since(called).await {
-                Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => sleep(PAUSE).await,
+            match self.refresh_since(called_at).await {
+                Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => {
+                    sleep(RETRY_DELAY).await
+                }
                 result => return result,
             }
         }
     }
 
-    async fn refresh_since(&self, called: Instant) -> Result<(), ClientError> {
-        let last = timeout(self.client.patience(), self.refreshed.lock()).await;
+    async fn refresh_since(&self, called_at: Instant) -> Result<(), ClientError> {
+        let last = timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await;
         let mut last = last.map_err(|_| ClientError::Unavailable(NO_METADATA.to_owned()))?;
-        if last.is_none_or(|began| began <= called) {
+        if last.is_none_or(|began| began <= called_at) {
             let began = Instant::now();
             let (at, metadata) = self.client.metadata().await?;
-            self.updates.replace(at, metadata);
+            self.updater.replace(at, metadata);
             *last = Some(began);
         }
         Ok(())
@@ -730,8 +732,8 @@ impl PartitionManager {
     }
 
     /// Executes a command and waits until the local copy includes it.
-    async fn order(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
-        let deadline = Instant::now() + self.client.patience();
+    async fn propose(&self, client: &Client, command: Command) -> Result<Outcome, PartitionError> {
+        let deadline = Instant::now() + self.client.request_timeout();
         let ordered = client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
         let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
@@ -751,7 +753,7 @@ impl PartitionManager {
 
     /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone, or the
     /// replication factor has changed.
-    async fn order_planned(
+    async fn propose_planned(
         &self,
         client: &Client,
         plan: impl Fn(&Metadata) -> Result<Command, PartitionError>,
@@ -760,7 +762,7 @@ impl PartitionManager {
         loop {
             attempt += 1;
             let command = self.with_metadata(&plan)?;
-            match self.order(client, command).await {
+            match self.propose(client, command).await {
                 Err(PartitionError::Refused(
                     Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_) | Refusal::Assignment { .. },
                 )) if attempt < ATTEMPTS => {}

@@ -26,7 +26,7 @@ impl PartitionManager {
         let Some(change) = self.with_metadata(|metadata| factor_change(metadata, name, replicas))? else {
             return Ok(());
         };
-        match client.carry_out(|| NodeRequest::SetFactor(change).into()).await? {
+        match client.call(|| NodeRequest::SetFactor(change).into()).await? {
             // The entry has no effect after a concurrent change, and a repeated request meets the effect of the first one.
             Reply::Done { .. } => {}
             Reply::Ordered { answer, .. } => match *answer {
@@ -55,7 +55,7 @@ impl PartitionManager {
     /// Returns [`ClientError::NotUpgraded`] if the node that answers runs a release before 0.1.5. Otherwise fails like
     /// [`Client::explain`](crate::quic::Client::explain).
     pub async fn moves(&self) -> Result<MoveList, ClientError> {
-        let reply = self.client.carry_out(|| NodeRequest::Moves.into()).await?;
+        let reply = self.client.call(|| NodeRequest::Moves.into()).await?;
         reply
             .node_answer()
             .ok_or_else(|| ClientError::NotUpgraded("it needs release 0.1.5 on all nodes".to_owned()))

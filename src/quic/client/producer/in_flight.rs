@@ -16,7 +16,7 @@ use crate::quic::client::rounds::Round;
 pub(super) struct InFlight {
     pub(super) request: LeaderRequest,
     /// `None` unless the producer is idempotent.
-    pub(super) lane: Option<Lane>,
+    pub(super) producer_slot: Option<Lane>,
     pub(super) bytes: usize,
     /// The senders of its last records, with their deadlines.
     callers: VecDeque<(Instant, Caller)>,
@@ -28,12 +28,12 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn new(
         request: LeaderRequest,
-        lane: Option<Lane>,
+        producer_slot: Option<Lane>,
         bytes: usize,
         callers: VecDeque<(Instant, Caller)>,
         round: Option<Arc<Round>>,
     ) -> InFlight {
-        InFlight { request, lane, bytes, callers, reported: 0, _round: round }
+        InFlight { request, producer_slot, bytes, callers, reported: 0, _round: round }
     }
 
     /// Returns the deadline of its oldest record that has no outcome yet.
@@ -54,10 +54,10 @@ impl InFlight {
         let outcome = match (&unwritten, self.request.outcome()) {
             (Some(reason), _) => Err(ProduceFailure::TooLate(reason.clone())),
             // It waits only for the batches before it.
-            (None, Some(outcome)) => written(&outcome),
+            (None, Some(outcome)) => first_record_result(&outcome),
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
-        tell(self.callers.drain(..expired), self.reported, &outcome);
+        notify_callers(self.callers.drain(..expired), self.reported, &outcome);
         self.reported = if unwritten.is_some() { 0 } else { self.reported + to_u64(expired) };
         kept > 0 || unwritten.is_none()
     }
@@ -65,17 +65,17 @@ impl InFlight {
     /// Reports the result of a batch that has ended to its senders, and returns it.
     pub(super) fn report(self) -> Result<Answer, Unanswered> {
         let outcome = self.request.end();
-        let result = written(&outcome);
+        let result = first_record_result(&outcome);
         if let Err(error) = &result {
             tracing::debug!("a batch of {} bytes: {error}", self.bytes);
         }
-        tell(self.callers.into_iter(), self.reported, &result);
+        notify_callers(self.callers.into_iter(), self.reported, &result);
         outcome.result
     }
 }
 
 /// Returns the result for the first record of a batch.
-fn written(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
+fn first_record_result(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
     match (&outcome.route, outcome.result.clone()) {
         (Some(route), Ok(Answer::Produced { first })) => {
             Ok(Written { partition: route.partition, offset: first })
@@ -89,7 +89,7 @@ fn written(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
 }
 
 /// Passes the result of a batch to the senders of its records from `index` on.
-fn tell(
+fn notify_callers(
     callers: impl Iterator<Item = (Instant, Caller)>,
     index: u64,
     result: &Result<Written, ProduceFailure>,

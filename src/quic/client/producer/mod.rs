@@ -106,11 +106,11 @@ pub struct Producer {
 }
 
 struct Queues {
-    of: SortedMap<u32, PartitionQueue>,
+    by_partition: SortedMap<u32, PartitionQueue>,
     /// Random stream from which producer IDs are drawn.
-    names: Stream,
+    rng: Stream,
     /// Partition of the last record without a key.
-    turn: u32,
+    last_partition: u32,
 }
 
 struct PartitionQueue {
@@ -127,8 +127,8 @@ impl Producer {
         topic: impl Into<String>,
         settings: ProducerSettings,
     ) -> Producer {
-        let names = partitions.client().stream("producer");
-        let queues = Mutex::new(Queues { of: SortedMap::new(), names, turn: 0 });
+        let rng = partitions.client().stream("producer");
+        let queues = Mutex::new(Queues { by_partition: SortedMap::new(), rng, last_partition: 0 });
         let timeout = settings.timeout.min(TIMEOUT_MAX);
         let patience = settings.patience.min(PATIENCE_MAX);
         if timeout < settings.timeout {
@@ -191,7 +191,7 @@ impl Producer {
         let (partition, lookup) = if is_next && let Ok(partition) = self.select(partition, &content) {
             (partition, None)
         } else {
-            let (partition, lookup) = Box::pin(self.select_in_turn(partition, &content, deadline)).await?;
+            let (partition, lookup) = Box::pin(self.select_in_order(partition, &content, deadline)).await?;
             (partition, Some(lookup))
         };
         let claim = Claim::default();
@@ -203,7 +203,7 @@ impl Producer {
         let ended = || {
             if !client.has_reached(Stage::Closed) {
                 ProduceFailure::Ended
-            } else if claim.take() {
+            } else if claim.try_take() {
                 PartitionError::from(ClientError::Closed).into()
             } else {
                 ProduceFailure::Unknown(CLOSED.to_owned())
@@ -212,7 +212,7 @@ impl Producer {
         queued.map_err(|_| too_late())?.map_err(|_| ended())?;
         match timeout_at(deadline, &mut written).await {
             Ok(written) => written.map_err(|_| ended())?,
-            Err(_) if claim.take() => Err(too_late()),
+            Err(_) if claim.try_take() => Err(too_late()),
             Err(_) => written.await.map_err(|_| ended())?,
         }
     }
@@ -227,25 +227,25 @@ impl Producer {
             (None, Content::Record(Record { key: Some(key), .. })) => {
                 self.partitions.partition_for(&self.topic, RouteBy::Key(key))
             }
-            (None, _) => self.next_turn(),
+            (None, _) => self.next_round_robin(),
         }
     }
 
     /// Selects the partition after all earlier records are queued, and refreshes the metadata before it reports a miss.
-    async fn select_in_turn(
+    async fn select_in_order(
         &self,
         partition: Option<u32>,
         content: &Content,
         deadline: Instant,
     ) -> Result<(u32, RwLockWriteGuard<'_, ()>), ProduceFailure> {
-        let called = Instant::now();
+        let called_at = Instant::now();
         let select = async {
             // A yield before the record has its place in the lock's queue would let a later one overtake it.
             let lookup = unconstrained(self.lookup.write()).await;
             if let Ok(partition) = self.select(partition, content) {
                 return Ok((partition, lookup));
             }
-            self.partitions.confirm_miss(called).await?;
+            self.partitions.confirm_miss(called_at).await?;
             Ok::<_, PartitionError>((self.select(partition, content)?, lookup))
         };
         match timeout_at(deadline, select).await {
@@ -255,41 +255,42 @@ impl Producer {
     }
 
     /// Returns the next partition that accepts records, or simply the next one if none does.
-    fn next_turn(&self) -> Result<u32, PartitionError> {
+    fn next_round_robin(&self) -> Result<u32, PartitionError> {
         let count = self.partitions.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
-        let is_failing =
-            |number| queues.of.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed));
+        let is_failing = |number| {
+            queues.by_partition.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed))
+        };
         let found = self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let accepts = |partition: &Partition| {
                 let is_enough = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
                 partition.leader.is_some() && (is_enough || self.settings.acks != Acks::All)
             };
-            let mut numbers = (1..=count).map(|step| (queues.turn + step) % count);
+            let mut numbers = (1..=count).map(|step| (queues.last_partition + step) % count);
             numbers.find(|number| {
                 topic.partitions.get(to_usize(*number)).is_some_and(accepts) && !is_failing(*number)
             })
         });
-        queues.turn = found.unwrap_or((queues.turn + 1) % count);
-        Ok(queues.turn)
+        queues.last_partition = found.unwrap_or((queues.last_partition + 1) % count);
+        Ok(queues.last_partition)
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
     fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
         let mut queues = lock(&self.queues);
-        let Queues { of, names, .. } = &mut *queues;
+        let Queues { by_partition, rng, .. } = &mut *queues;
         let begin = || {
             let (sender, receiver) = mpsc::channel(QUEUED_MAX);
             let target =
                 Target { partitions: self.partitions.clone(), topic: self.topic.clone(), number: partition };
-            let names = Seed::new(names.draw()).stream("producer of a partition", 0);
-            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), names);
+            let rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
+            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             let is_failing = writer.is_failing();
             self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };
-        of.entry(partition).or_insert_with(begin).sender.clone()
+        by_partition.entry(partition).or_insert_with(begin).sender.clone()
     }
 }

@@ -80,7 +80,7 @@ pub(super) struct Claim(Arc<AtomicBool>);
 
 impl Claim {
     /// Returns whether this was the first claim.
-    pub(super) fn take(&self) -> bool {
+    pub(super) fn try_take(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
 }

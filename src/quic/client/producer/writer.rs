@@ -48,7 +48,7 @@ pub(super) struct Writer {
     target: Target,
     settings: ProducerSettings,
     rounds: Arc<Rounds>,
-    identity: Identity,
+    producer_state: Identity,
     /// Records for the next batch, and their bytes. Their senders can still time out.
     open: VecDeque<Queued>,
     open_bytes: usize,
@@ -65,13 +65,13 @@ impl Writer {
         target: Target,
         settings: ProducerSettings,
         rounds: Arc<Rounds>,
-        names: Stream,
+        rng: Stream,
     ) -> Writer {
         Writer {
             target,
             settings,
             rounds,
-            identity: Identity::new(names),
+            producer_state: Identity::new(rng),
             open: VecDeque::new(),
             open_bytes: 0,
             in_flight: VecDeque::new(),
@@ -88,18 +88,18 @@ impl Writer {
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
         loop {
             self.gather(&mut queue);
-            let listens = self.in_flight.is_empty() || self.has_room();
+            let accepts_records = self.in_flight.is_empty() || self.can_pipeline();
             let expires_at = self.in_flight.iter().filter_map(InFlight::expires_at).min();
-            let sends_at = if listens { self.linger_deadline() } else { None };
-            if listens && self.is_full() {
+            let linger_deadline = if accepts_records { self.linger_deadline() } else { None };
+            if accepts_records && self.is_full() {
                 self.send(None);
             } else if let Some(first) = self.in_flight.front_mut() {
                 tokio::select! {
                     biased;
-                    _ = first.request.advance(&self.target, None) => self.note_progress(),
+                    _ = first.request.advance(&self.target, None) => self.on_progress(),
                     () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire(),
-                    Some(queued) = queue.recv(), if listens => self.push(queued),
-                    () = async { sleep_until(sends_at.unwrap_or_else(Instant::now)).await }, if sends_at.is_some() => self.send(None),
+                    Some(queued) = queue.recv(), if accepts_records => self.push(queued),
+                    () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send(None),
                 }
             } else if self.open.is_empty() {
                 let next = tokio::select! {
@@ -166,7 +166,7 @@ impl Writer {
     }
 
     /// Returns whether another batch may follow those in flight.
-    fn has_room(&self) -> bool {
+    fn can_pipeline(&self) -> bool {
         if !self.may_pipeline || self.in_flight.len() >= to_usize(LANES) {
             return false;
         }
@@ -189,7 +189,7 @@ impl Writer {
             }
             self.open_bytes -= length;
             if let Some(next) = self.open.pop_front()
-                && next.claim.take()
+                && next.claim.try_take()
             {
                 bytes += length;
                 batch.push(next);
@@ -204,53 +204,58 @@ impl Writer {
         self.may_pipeline = is_busy && acks == Acks::All && self.target.partitions.has_exchanges();
         let batch = self.take_batch();
         let Some(deadline) = batch.iter().map(|queued| queued.deadline).max() else { return };
-        let mut all = Vec::with_capacity(batch.len());
+        let mut records = Vec::with_capacity(batch.len());
         let mut opaque = None;
         let mut callers = VecDeque::with_capacity(batch.len());
         for Queued { content, deadline, caller, .. } in batch {
             match content {
-                Content::Record(record) => all.push(record),
+                Content::Record(record) => records.push(record),
                 Content::Batch(batch) => opaque = Some(Payload::Opaque(batch)),
             }
             callers.push_back((deadline, caller));
         }
-        let payload = opaque.unwrap_or_else(|| Payload::of(all));
-        let left = deadline.saturating_duration_since(Instant::now());
+        let payload = opaque.unwrap_or_else(|| Payload::of(records));
+        let remaining = deadline.saturating_duration_since(Instant::now());
         let count = payload.count();
         let bytes = payload.bytes();
-        let produce =
-            Produce { acks, timeout: left.min(timeout), count, stamp: None, records: Default::default() };
-        let lane =
-            (acks == Acks::All).then(|| self.identity.begin(count, self.target.partitions.has_fencing()));
-        let question = match &lane {
-            Some(lane) => lane.question(produce),
+        let produce = Produce {
+            acks,
+            timeout: remaining.min(timeout),
+            count,
+            stamp: None,
+            records: Default::default(),
+        };
+        let producer_slot = (acks == Acks::All)
+            .then(|| self.producer_state.begin(count, self.target.partitions.has_fencing()));
+        let question = match &producer_slot {
+            Some(producer_slot) => producer_slot.question(produce),
             None => Question::Plain(PartitionRequest::Produce(produce)),
         };
-        let before = self.in_flight.back().and_then(|before| before.lane.as_ref()).map(Lane::stamp);
+        let before = self.in_flight.back().and_then(|before| before.producer_slot.as_ref()).map(Lane::stamp);
         let batch = NewBatch {
             payload,
             before,
             repeats_for: timeout,
             is_refused: self.is_failing.load(Ordering::Relaxed),
         };
-        let until = self.target.partitions.client().now() + left;
+        let until = self.target.partitions.client().now() + remaining;
         let request = LeaderRequest::begin_batch(&self.target, question, until, batch);
-        self.in_flight.push_back(InFlight::new(request, lane, bytes, callers, round));
+        self.in_flight.push_back(InFlight::new(request, producer_slot, bytes, callers, round));
     }
 
     /// Continues after an event of the oldest batch. If that has ended, reports its result to its senders.
-    fn note_progress(&mut self) {
+    fn on_progress(&mut self) {
         let Some(mut ended) = self.in_flight.pop_front_if(|first| first.request.result().is_some()) else {
             let has_failed = self.in_flight.front().is_some_and(|first| first.request.has_failed());
             return self.is_failing.store(has_failed, Ordering::Relaxed);
         };
         let has_failed = ended.request.has_failed();
-        let lane = ended.lane.take();
+        let producer_slot = ended.producer_slot.take();
         let count = ended.request.count();
         let bytes = ended.bytes;
         let result = ended.report();
-        if let Some(lane) = lane {
-            self.identity.end(lane, &result, count);
+        if let Some(producer_slot) = producer_slot {
+            self.producer_state.end(producer_slot, &result, count);
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The batches behind a failed one have failed, too, and so would those that are sent after them.
@@ -264,7 +269,7 @@ impl Writer {
                 if !batch.request.resume(&self.target, before) {
                     break;
                 }
-                before = batch.lane.as_ref().map(Lane::stamp);
+                before = batch.producer_slot.as_ref().map(Lane::stamp);
             }
         }
     }
@@ -272,11 +277,11 @@ impl Writer {
     /// Fails the records in flight whose deadlines have passed, and drops the batches that are left without any.
     fn expire(&mut self) {
         self.in_flight.retain_mut(|batch| {
-            let stays = batch.expire(&self.target);
-            if !stays && let Some(lane) = batch.lane.take() {
-                self.identity.abandon(lane);
+            let has_records = batch.expire(&self.target);
+            if !has_records && let Some(producer_slot) = batch.producer_slot.take() {
+                self.producer_state.abandon(producer_slot);
             }
-            stays
+            has_records
         });
     }
 }

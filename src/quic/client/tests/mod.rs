@@ -22,10 +22,10 @@ async fn requests_to_the_in_process_node_are_bounded() {
         let client = client.clone();
         tokio::spawn(async move { client.put("key", "value").await })
     };
-    let puts: Vec<_> = (0..OWN_REQUESTS_MAX * 2).map(put).collect();
+    let puts: Vec<_> = (0..LOCAL_REQUESTS_MAX * 2).map(put).collect();
     assert!(matches!(inbox.recv().await, Some(Inbound::Input(_))), "it announces its sender");
     let mut unanswered = Vec::new();
-    for _ in 0..OWN_REQUESTS_MAX {
+    for _ in 0..LOCAL_REQUESTS_MAX {
         unanswered.extend(inbox.recv().await);
     }
     tokio::task::yield_now().await;

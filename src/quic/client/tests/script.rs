@@ -89,7 +89,7 @@ impl Cluster {
         let credentials = Authority::generate("demo").unwrap().issue(identity).unwrap();
         let config = ClientConfig { addresses: vec![address(id(1))], timeout: DEFAULT_TIMEOUT };
         let client = Client::simulated(Box::new(self.clone()), credentials, config, Seed::new(1));
-        client.shared.discovers_at.store(u64::MAX, Ordering::Relaxed);
+        client.shared.next_discovery_at.store(u64::MAX, Ordering::Relaxed);
         client.shared.has_map.store(true, Ordering::Relaxed);
         client
     }
