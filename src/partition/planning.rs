@@ -118,7 +118,7 @@ pub fn assign(
     if usize::try_from(total).is_ok_and(|total| total > PARTITIONS_MAX) {
         return Err(AssignError::TooMany(total));
     }
-    let mut nodes = recipients(metadata, replicas)?;
+    let mut nodes = recipient_nodes(metadata, replicas)?;
     for node in &mut nodes {
         node.burden = to_u64(metadata.replica_count(node.id));
     }

@@ -77,6 +77,12 @@ pub struct OpaqueBatch {
     pub bytes: Bytes,
 }
 
+/// Size of the checksum at the start of a batch.
+const CHECKSUM_BYTES: usize = 8;
+
+/// Size of the length field before each key and value.
+const LENGTH_BYTES: usize = 4;
+
 /// First bytes of an opaque batch after the checksum.
 const OPAQUE_MARK: [u8; 4] = [u8::MAX; 4];
 /// Length of everything before the bytes of an opaque batch.
@@ -118,7 +124,7 @@ impl OpaqueBatch {
 
 /// Returns the format and the count of an opaque batch.
 pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
-    let (format, rest) = bytes.get(8..)?.strip_prefix(&OPAQUE_MARK)?.split_first()?;
+    let (format, rest) = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARK)?.split_first()?;
     Some((*format, u32::from_le_bytes(*rest.first_chunk()?)))
 }
 
@@ -142,7 +148,7 @@ pub enum RecordsError {
 /// Returns the encoded size of a record in bytes.
 #[must_use]
 pub fn length(record: &Record) -> usize {
-    8 + record.key.as_ref().map_or(0, Bytes::len) + record.value.len()
+    2 * LENGTH_BYTES + record.key.as_ref().map_or(0, Bytes::len) + record.value.len()
 }
 
 /// Encodes records.
@@ -152,7 +158,7 @@ pub fn length(record: &Record) -> usize {
 /// Panics if a key or a value is 4 GiB or longer.
 #[must_use]
 pub fn encode(records: &[Record]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(8 + records.iter().map(length).sum::<usize>());
+    let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
     bytes.put_u64_le(0);
     let size = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
     for record in records {
@@ -166,8 +172,8 @@ pub fn encode(records: &[Record]) -> Bytes {
 
 /// Writes the checksum into the first 8 bytes, which are reserved for it.
 fn seal(mut bytes: BytesMut) -> Bytes {
-    let checksum = checksum(&bytes[8..]);
-    bytes[..8].copy_from_slice(&checksum.to_le_bytes());
+    let checksum = checksum(&bytes[CHECKSUM_BYTES..]);
+    bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     bytes.freeze()
 }
 
@@ -188,18 +194,24 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     if opaque_header(bytes).is_some() {
         return Some(vec![&bytes[OPAQUE_HEADER_BYTES..]]);
     }
-    let mut rest = &bytes[8..];
+    let mut rest = &bytes[CHECKSUM_BYTES..];
     let mut is_key = true;
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let length = usize::try_from(u32::from_le_bytes(*rest.first_chunk()?)).ok()?;
-        let length = if is_key { length.saturating_sub(1) } else { length };
-        let (part, after) = rest.get(4..)?.split_at_checked(length)?;
-        parts.push(part);
-        rest = after;
+        parts.push(take_part(&mut rest, is_key)?);
         is_key = !is_key;
     }
     Some(parts)
+}
+
+/// Splits the next key or value off `rest`.
+fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
+    let (length, after_length) = rest.split_first_chunk()?;
+    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    let length = if is_key { length.saturating_sub(1) } else { length };
+    let (part, after_part) = after_length.split_at_checked(length)?;
+    *rest = after_part;
+    Some(part)
 }
 
 /// Replaces each key and value with the result of `part`, and updates the checksum.
@@ -212,10 +224,11 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
 #[must_use]
 pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
     let mut rewritten = BytesMut::from(bytes);
-    let mut at = if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES - 4 } else { 8 };
+    let mut at =
+        if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES - LENGTH_BYTES } else { CHECKSUM_BYTES };
     for old in parts(bytes)? {
-        rewritten[at + 4..][..old.len()].copy_from_slice(&part(old));
-        at += 4 + old.len();
+        rewritten[at + LENGTH_BYTES..][..old.len()].copy_from_slice(&part(old));
+        at += LENGTH_BYTES + old.len();
     }
     Some(seal(rewritten))
 }
@@ -241,11 +254,13 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
     if let Some((format, _)) = opaque_header(bytes) {
         return Err(RecordsError::Opaque(format));
     }
-    let mut rest = bytes.slice(8..);
+    let mut rest = bytes.slice(CHECKSUM_BYTES..);
     let mut records = Vec::new();
     for _ in 0..count {
-        let key = take_length(&mut rest)?;
-        let key = key.checked_sub(1).map(|length| take(&mut rest, length)).transpose()?;
+        let key = match take_length(&mut rest)? {
+            0 => None,
+            length_plus_one => Some(take(&mut rest, length_plus_one - 1)?),
+        };
         let length = take_length(&mut rest)?;
         records.push(Record { key, value: take(&mut rest, length)? });
     }
@@ -260,15 +275,10 @@ pub(super) fn check_count(bytes: &Bytes, count: u32) -> Result<(), RecordsError>
     if let Some((_, stated)) = opaque_header(bytes) {
         return if stated == count { Ok(()) } else { Err(RecordsError::Count) };
     }
-    let mut rest = &bytes[8..];
-    let mut skip = |is_key: bool| -> Option<()> {
-        let length = usize::try_from(u32::from_le_bytes(*rest.first_chunk()?)).ok()?;
-        let length = if is_key { length.saturating_sub(1) } else { length };
-        rest = rest.get(4..)?.get(length..)?;
-        Some(())
-    };
+    let mut rest = &bytes[CHECKSUM_BYTES..];
     for _ in 0..count {
-        skip(true).and_then(|()| skip(false)).ok_or(RecordsError::Count)?;
+        let _key = take_part(&mut rest, true).ok_or(RecordsError::Count)?;
+        let _value = take_part(&mut rest, false).ok_or(RecordsError::Count)?;
     }
     if rest.is_empty() { Ok(()) } else { Err(RecordsError::Count) }
 }

@@ -21,8 +21,15 @@ use crate::base::sorted_map::SortedMap;
 /// number of nodes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Rendezvous {
-    /// Nodes with their hashes, by ID.
-    nodes: SortedMap<String, (RingNode, u64)>,
+    /// Nodes by ID.
+    nodes: SortedMap<String, HashedNode>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct HashedNode {
+    node: RingNode,
+    /// Hash of its ID.
+    hashed: u64,
 }
 
 /// The score of a node for one key.
@@ -73,7 +80,7 @@ impl Rendezvous {
             return Err(RingError::Weightless(node.id));
         }
         let hashed = hash::node(&node.id);
-        self.nodes.insert(node.id.clone(), (node, hashed));
+        self.nodes.insert(node.id.clone(), HashedNode { node, hashed });
         Ok(())
     }
 
@@ -127,7 +134,7 @@ impl Rendezvous {
     }
 
     fn candidates(&self, key: u64) -> impl Iterator<Item = Candidate<'_>> {
-        self.nodes.values().map(move |(node, hashed)| {
+        self.nodes.values().map(move |HashedNode { node, hashed }| {
             let score = hash::score(key, *hashed);
             Candidate { node, score, cost: negative_log2(score) }
         })

@@ -129,13 +129,12 @@ impl Chunks {
         self.record_times(&new);
         self.bytes += bytes;
         let bytes_max = chunk_limit(self.bytes, SMALL_BYTES);
-        let span = chunk_limit(
-            self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0).into(),
-            CLOCK_SKEW_MAX.into(),
-        );
+        let log_seconds = self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0);
+        let span = chunk_limit(log_seconds.into(), CLOCK_SKEW_MAX.into());
         let can_merge = |last: &&mut Chunk| {
             let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
-            last.bytes + bytes <= bytes_max && is_near && !falls && last.contradicted_by == contradicted_by
+            let has_same_clock = !falls && last.contradicted_by == contradicted_by;
+            last.bytes + bytes <= bytes_max && is_near && has_same_clock
         };
         match self.all.back_mut().filter(can_merge) {
             Some(last) => {
@@ -188,9 +187,9 @@ impl Chunks {
         self.all.reserve_exact(later.all.len());
         for mut chunk in later.all.iter().copied() {
             if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest.0 {
-                let own = Some(chunk.contradicted_by).filter(|own| *own != WallSeconds::default());
-                chunk.contradicted_by =
-                    own.into_iter().fold(self.contradiction(chunk.latest), WallSeconds::min);
+                let earlier = self.contradiction(chunk.latest);
+                let has_own = chunk.contradicted_by != WallSeconds::default();
+                chunk.contradicted_by = if has_own { earlier.min(chunk.contradicted_by) } else { earlier };
             }
             self.record_times(&chunk);
             self.all.push_back(chunk);
@@ -202,7 +201,7 @@ impl Chunks {
         }
     }
 
-    /// Notes that this process has all chunks, and since when: since `now` for those that are new.
+    /// Records `now` as the time at which this process received the new chunks.
     ///
     /// So they were written before `now`, whatever the clock of their leader showed.
     pub(crate) fn mark_received(&mut self, now: Instant) {
@@ -242,7 +241,8 @@ impl Chunks {
         for chunk in self.all.iter().filter(|chunk| chunk.began != WallSeconds::UNKNOWN) {
             if time <= chunk.began {
                 let continues = part.end == chunk.first || chunk.first == self.all[0].first;
-                return part.start..if continues { chunk.end } else { part.end };
+                let end = if continues { chunk.end } else { part.end };
+                return part.start..end;
             }
             if highest <= chunk.began {
                 part = chunk.first..chunk.end;
@@ -285,7 +285,9 @@ impl Chunks {
     pub fn trim(&mut self, start: Offset) {
         while let Some(first) = self.all.pop_front_if(|chunk| chunk.end <= start) {
             self.bytes -= first.bytes;
-            self.oldest = Some(first.began).filter(|began| *began != WallSeconds::UNKNOWN).or(self.oldest);
+            if first.began != WallSeconds::UNKNOWN {
+                self.oldest = Some(first.began);
+            }
         }
     }
 
@@ -340,7 +342,7 @@ pub struct Keep {
 impl Keep {
     fn may_drop(&self, chunk: &Chunk) -> bool {
         let is_past_retry_window =
-            chunk.received_at.is_some_and(|known| known + self.retries_within <= self.now);
+            chunk.received_at.is_some_and(|received_at| received_at + self.retries_within <= self.now);
         is_past_retry_window && chunk.end <= self.committed
     }
 
@@ -350,7 +352,10 @@ impl Keep {
 
     /// Returns whether nothing shows that the clock was wrong when this chunk was written.
     fn is_credible(&self, chunk: &Chunk) -> bool {
-        let Some(wall) = self.wall.filter(|_| chunk.latest != WallSeconds::UNKNOWN) else { return true };
+        let Some(wall) = self.wall else { return true };
+        if chunk.latest == WallSeconds::UNKNOWN {
+            return true;
+        }
         let is_future = |time: WallSeconds| wall.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
         let was_behind = chunk.contradicted_by != WallSeconds::default() && !is_future(chunk.contradicted_by);
         !is_future(chunk.latest) && !was_behind
@@ -358,10 +363,12 @@ impl Keep {
 
     fn is_too_old(&self, chunk: &Chunk, written: WallSeconds) -> bool {
         let Some(kept) = self.retention.seconds else { return false };
-        let held_until = chunk.received_at.map(|known| known + Duration::from_secs(kept.into()));
-        let kept_until = written.0.checked_add(kept);
-        held_until.is_some_and(|until| until < self.now)
-            || kept_until.zip(self.wall).is_some_and(|(until, wall)| until < wall.0)
+        let held_until = chunk.received_at.map(|received_at| received_at + Duration::from_secs(kept.into()));
+        if held_until.is_some_and(|until| until < self.now) {
+            return true;
+        }
+        let Some(wall) = self.wall else { return false };
+        written.0.checked_add(kept).is_some_and(|kept_until| kept_until < wall.0)
     }
 }
 

@@ -119,7 +119,8 @@ impl Ranges {
     }
 
     /// Removes these offsets.
-    pub(crate) fn remove(&mut self, partition: PartitionId, Range { start, end }: Range<Offset>) {
+    pub(crate) fn remove(&mut self, partition: PartitionId, offsets: Range<Offset>) {
+        let Range { start, end } = offsets;
         while start < end
             && let Some(found) = self.last_before(partition, end).filter(|found| start < found.end)
         {
@@ -144,7 +145,10 @@ impl Ranges {
         &self,
         from: Option<(PartitionId, Offset)>,
     ) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
-        let later = from.map_or_else(|| self.0.range(..), |from| self.0.range(from..));
+        let later = match from {
+            Some(from) => self.0.range(from..),
+            None => self.0.range(..),
+        };
         later.map(|((partition, start), end)| (*partition, *start..*end))
     }
 

@@ -1,9 +1,9 @@
-//! What the controller knows of the nodes' disks: their room, the sizes of partitions, and the progress of copies.
+//! What the controller knows of the nodes' disks: their free space, the sizes of partitions, and the progress of copies.
 //!
 //! While there are moves, it sends each active node a [`DiskQuery`] in every heartbeat interval. An idle cluster sends none.
 //!
 //! A partition fits on a node if a tenth of the node's capacity stays free after it and all other copies to that node. The
-//! room of a node is unlimited if its store does not measure it, or if it runs a release that does not respond.
+//! free space of a node is unlimited if its store does not measure it, or if it runs a release that does not respond.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -22,11 +22,13 @@ use crate::partition::upkeep::Capacity;
 pub(crate) const QUERIED_MAX: usize = 1024;
 /// Share of a node's capacity that moves leave free for new records, as a divisor.
 const HEADROOM_DIVISOR: u64 = 10;
-/// Number of heartbeat intervals after which the size of a waiting partition is asked for again, and is forgotten.
+/// Number of heartbeat intervals after which the size of a waiting partition is queried again.
 const REFRESH_HEARTBEATS: u32 = 10;
+
+/// Number of heartbeat intervals after which a reported size is discarded.
 const EXPIRY_HEARTBEATS: u32 = 30;
 
-/// The controller's question to a node.
+/// The controller's request for a [`DiskReport`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct DiskQuery {
     /// Time on the controller's clock, which the report repeats.
@@ -68,12 +70,12 @@ pub(super) struct Disks {
     pub(super) is_connected: bool,
     /// Queries that the caller has not taken yet.
     pub(super) queries: Vec<(NodeId, DiskQuery)>,
-    /// The nodes that were asked.
+    /// The nodes that were queried.
     nodes: SortedMap<NodeId, Disk>,
     /// The nodes that have responded since the last search.
     alive: BTreeSet<NodeId>,
-    /// The leader's log of each partition, with the time of the report.
-    sources: SortedMap<PartitionId, (LogReport, Instant)>,
+    /// The leader's log of each partition.
+    sources: SortedMap<PartitionId, SourceLog>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
     /// Pairs of a source and a target between which a copy has failed.
@@ -81,9 +83,15 @@ pub(super) struct Disks {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct SourceLog {
+    log: LogReport,
+    reported_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Pause {
     until: Instant,
-    /// Last change of the target's record. The next one, such as a restart, ends the pause.
+    /// Last change of the target's record. The next one, such as a restart, ends the backoff.
     changed: Option<LogIndex>,
     retry: Retry,
 }
@@ -91,9 +99,9 @@ struct Pause {
 /// Whether copies start during a [`Pause`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum Retry {
-    /// The target was full, so they may as soon as it has room.
+    /// The target was full, so they may as soon as it has free space.
     Allowed,
-    /// One has started, and the pause is remembered until it ends. If the target fills up again, it reports room that
+    /// One has started, and the backoff is remembered until it ends. If the target fills up again, it reports free space that
     /// it lacks, as under a quota.
     Started,
     Forbidden,
@@ -131,7 +139,7 @@ impl Disks {
         }
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
-                self.sources.insert(id, (log, now));
+                self.sources.insert(id, SourceLog { log, reported_at: now });
             } else if let Some(copy) = self.copies.get_mut(&(id, node))
                 && copy.log.end != log.end
             {
@@ -171,7 +179,8 @@ impl Disks {
         if !self.is_connected {
             return;
         }
-        self.sources.retain(|_, (_, at)| now < *at + interval.saturating_mul(EXPIRY_HEARTBEATS));
+        self.sources
+            .retain(|_, source| now < source.reported_at + interval.saturating_mul(EXPIRY_HEARTBEATS));
         self.nodes.retain(|node, _| metadata.is_active(*node));
         let mut queries = SortedMap::new();
         for (node, _) in metadata.nodes().filter(|(node, _)| metadata.is_active(*node)) {
@@ -186,7 +195,7 @@ impl Disks {
         let is_stale = |id: &&PartitionId| {
             self.sources
                 .get(*id)
-                .is_none_or(|(_, at)| *at + interval.saturating_mul(REFRESH_HEARTBEATS) <= now)
+                .is_none_or(|source| source.reported_at + interval.saturating_mul(REFRESH_HEARTBEATS) <= now)
         };
         let copied: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
         for id in copied.into_iter().chain(waiting.iter().filter(is_stale)) {
@@ -218,7 +227,7 @@ impl Disks {
         self.alive.contains(&node) || self.expects_no_report(node, metadata)
     }
 
-    /// Returns whether the reports are there that a copy from `source` to `target` waits for.
+    /// Returns whether the reports that a copy from `source` to `target` needs have arrived.
     pub(super) fn has_reports(
         &self,
         id: PartitionId,
@@ -248,7 +257,7 @@ impl Disks {
         }
     }
 
-    /// Counts a partition against the room of a node.
+    /// Counts a partition against the free space of a node.
     pub(super) fn reserve(&mut self, id: PartitionId, target: NodeId) {
         let size = self.size(id);
         if let Some(disk) = self.nodes.get_mut(&target) {
@@ -256,7 +265,7 @@ impl Disks {
         }
     }
 
-    /// Notes that a copy is being proposed. The next query has it.
+    /// Records that a copy is being proposed. The next query includes it.
     pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, source: NodeId, target: NodeId) {
         self.reserve(id, target);
         if let Some(backoff) = self.backoffs.get_mut(&(source, target)) {
@@ -294,15 +303,15 @@ impl Disks {
         let mut total_bytes = 0_u64;
         for node in partition.adding() {
             let copied = self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(size));
-            copied_bytes =
-                copied_bytes.saturating_add(if partition.in_sync.contains(&node) { size } else { copied });
+            let copied = if partition.in_sync.contains(&node) { size } else { copied };
+            copied_bytes = copied_bytes.saturating_add(copied);
             total_bytes = total_bytes.saturating_add(size);
         }
         MoveProgress::Copying { copied_bytes, total_bytes }
     }
 
     pub(super) fn is_damaged(&self, id: PartitionId) -> bool {
-        self.sources.get(&id).is_some_and(|(log, _)| log.is_damaged)
+        self.sources.get(&id).is_some_and(|source| source.log.is_damaged)
     }
 
     pub(super) fn is_full(&self, node: NodeId) -> bool {
@@ -325,7 +334,7 @@ impl Disks {
     }
 
     fn size(&self, id: PartitionId) -> u64 {
-        self.sources.get(&id).map_or(0, |(log, _)| log.bytes)
+        self.sources.get(&id).map_or(0, |source| source.log.bytes)
     }
 
     /// Returns whether no report is expected of a node. One that is pinned to an earlier level gets one interval to send one.

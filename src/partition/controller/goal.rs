@@ -43,11 +43,12 @@ impl Comparison<'_> {
     /// Returns why the controller has to move a partition. One that is being reassigned is judged by its target.
     pub(super) fn difference(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         partition.leader?;
-        self.reason(id, partition.target()).or_else(|| {
-            let reassignment = partition.reassignment.as_deref()?;
-            reassignment.target.iter().find(|node| self.goal.is_stuck(**node, partition))?;
-            self.reason(id, &reassignment.original)
-        })
+        if let Some(reason) = self.reason(id, partition.target()) {
+            return Some(reason);
+        }
+        let reassignment = partition.reassignment.as_deref()?;
+        let is_stuck = reassignment.target.iter().any(|node| self.goal.is_stuck(*node, partition));
+        if is_stuck { self.reason(id, &reassignment.original) } else { None }
     }
 
     /// Returns whether the nodes have changed since a plan was made, so that the rest of this change would need a repair.

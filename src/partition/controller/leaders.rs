@@ -21,7 +21,7 @@ const FAILBACK_HEARTBEATS: u32 = 5;
 const WAIT_FACTOR_MAX: u32 = 64;
 
 impl Controller {
-    /// Notes what the nodes report about their fitness to lead.
+    /// Records what the nodes report about their fitness to lead.
     pub(crate) fn set_speeds(&mut self, now: Instant, speed_of: &dyn Fn(NodeId) -> Speed) {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { speed, unfit: periods, .. }) in &mut self.watches {
@@ -29,10 +29,16 @@ impl Controller {
             if periods.ineligible_until + self.settings.calm <= now {
                 periods.count = 0;
             }
-            periods.since = speed.delay_to_beat.map(|_| periods.since.unwrap_or(now));
+            if speed.delay_to_beat.is_some() {
+                periods.since.get_or_insert(now);
+            } else {
+                periods.since = None;
+            }
             let is_sustained = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if is_sustained {
-                periods.count = periods.count.saturating_add((!periods.is_sustained).into());
+                if !periods.is_sustained {
+                    periods.count = periods.count.saturating_add(1);
+                }
                 let backoff = Backoff::new(failback_delay, failback_delay.saturating_mul(WAIT_FACTOR_MAX));
                 periods.ineligible_until = now + backoff.after_retries(periods.count.saturating_sub(1));
             }
@@ -40,7 +46,7 @@ impl Controller {
         }
     }
 
-    /// Notes that all nodes but this one are fit to lead. The simulator calls it in place of their reports.
+    /// Records that all nodes but this one are fit to lead. The simulator calls it in place of their reports.
     #[cfg(feature = "knobs")]
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit: NodeId) {
@@ -49,7 +55,7 @@ impl Controller {
         self.set_speeds(now, &|node| if node == unfit { slow } else { Speed::default() });
     }
 
-    /// Notes the leader of a partition that has changed.
+    /// Handles a change of a partition, which may have taken the leadership from its preferred leader.
     pub(super) fn on_leader_change(&mut self, partition: &Partition) {
         if let Some(first) = partition.replicas.first()
             && partition.leader != Some(*first)
@@ -100,20 +106,19 @@ impl Controller {
                     commands.push(command);
                     continue;
                 }
-                let election = match (is_unfit, partition.leader == Some(node)) {
-                    (true, true) => self.successor(now, node, partition, metadata).map(Election::Designated),
-                    (false, false) if partition.replicas.first() == Some(&node) => {
-                        (may_return(node, partition) && !is_draining(node)).then_some(Election::Preferred)
-                    }
-                    (_, _) => continue,
+                let is_leader = partition.leader == Some(node);
+                let is_preferred = partition.replicas.first() == Some(&node);
+                let election = if is_unfit && is_leader {
+                    self.successor(now, node, partition, metadata).map(Election::Designated)
+                } else if !is_unfit && !is_leader && is_preferred {
+                    (may_return(node, partition) && !is_draining(node)).then_some(Election::Preferred)
+                } else {
+                    continue;
                 };
                 rebalance.leads_all_preferred = false;
-                let epoch = partition.epoch;
-                commands.extend(election.map(|election| Command::ElectLeader {
-                    partition: id,
-                    epoch,
-                    election,
-                }));
+                if let Some(election) = election {
+                    commands.push(Command::ElectLeader { partition: id, epoch: partition.epoch, election });
+                }
             }
             if let Some(watch) = self.watches.get_mut(&node) {
                 watch.leads_all_preferred = rebalance.leads_all_preferred;

@@ -229,12 +229,33 @@ const REVIEWS_PER_HEARTBEAT: u32 = 4;
 /// Number of heartbeat intervals after which an unanswered command is proposed again.
 const RETRY_AFTER_HEARTBEATS: u32 = 2;
 
+/// Longest gap between heartbeats that still count as steady, in heartbeat intervals.
+const STEADY_GAP_HEARTBEATS: u32 = 3;
+
+/// Time between two reviews above which this process counts as paused, in heartbeat intervals.
+const PAUSE_HEARTBEATS: u32 = 2;
+
+/// Share of the nodes that may appear to fail at once before the circuit breaker opens, in tenths.
+const FAILED_TENTHS_MAX: usize = 3;
+
+/// Index of a [`PendingCommand`] that is not in the log yet.
+const NOT_APPENDED: LogIndex = LogIndex::new(0);
+
 /// Subject of a command. For each subject, at most one command is in progress at a time.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 enum Subject {
     Node(NodeId),
     Partition(PartitionId),
     Plan,
+}
+
+/// A command that was proposed, and has no result yet.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct PendingCommand {
+    /// Time after which it may be proposed again.
+    retry_at: Instant,
+    /// Index up to which the leader's log contains it, or [`NOT_APPENDED`].
+    last_index: LogIndex,
 }
 
 /// Progress in examining the leaderships of one node.
@@ -265,9 +286,8 @@ pub struct Controller {
     /// Time of the last review.
     reviewed: Instant,
     watches: SortedMap<NodeId, Watch>,
-    /// Commands in progress, each with the time after which it may be proposed again, and the index up to which the
-    /// leader's log contains it.
-    in_progress: SortedMap<Subject, (Instant, LogIndex)>,
+    /// Commands in progress.
+    in_progress: SortedMap<Subject, PendingCommand>,
     /// Times of recent fencings of nodes that seemed gone.
     recent_fencings: VecDeque<Instant>,
     is_braking: bool,
@@ -305,7 +325,12 @@ impl Controller {
     pub fn hear(&mut self, now: Instant, heartbeat: Heartbeat, metadata: &Metadata) {
         let record = metadata.node(heartbeat.registration.node);
         let watch = self.watches.entry(heartbeat.registration.node).or_default();
-        watch.on_heartbeat(now, heartbeat, record, self.settings.beat_interval.saturating_mul(3));
+        watch.on_heartbeat(
+            now,
+            heartbeat,
+            record,
+            self.settings.beat_interval.saturating_mul(STEADY_GAP_HEARTBEATS),
+        );
     }
 
     /// Handles the result of a command, proposed by this controller or by an operator.
@@ -332,17 +357,19 @@ impl Controller {
                 }
             }
         }
-        if let (Command::FenceNode { node, reason, .. }, Ok(Outcome::Changed)) = (command, answer) {
+        let has_changed = matches!(answer, Ok(Outcome::Changed));
+        if has_changed && let Command::FenceNode { node, reason, .. } = command {
             let watch = self.watches.entry(*node).or_default();
             watch.record_fencing(now, self.settings.calm);
             if seems_failed(*reason) {
                 self.recent_fencings.push_back(now);
             }
         }
-        if let (
-            Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. },
-            Ok(Outcome::Changed),
-        ) = (command, answer)
+        if has_changed
+            && matches!(
+                command,
+                Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. }
+            )
         {
             self.moves.next_search_at = now;
         }
@@ -377,9 +404,8 @@ impl Controller {
 
     /// Records that the log contains all commands of the last review up to this index.
     pub(crate) fn note_appended(&mut self, last: LogIndex) {
-        let new = self.in_progress.values_mut().filter(|(_, at)| *at == LogIndex::default());
-        for (_, at) in new {
-            *at = last;
+        for command in self.in_progress.values_mut().filter(|command| command.last_index == NOT_APPENDED) {
+            command.last_index = last;
         }
     }
 
@@ -388,9 +414,8 @@ impl Controller {
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
     pub(crate) fn keep_waiting(&mut self, now: Instant, applied: LogIndex) {
         let next_review = now + self.interval();
-        let waiting = self.in_progress.values_mut().filter(|(_, at)| *at > applied);
-        for (again, _) in waiting {
-            *again = next_review.max(*again);
+        for command in self.in_progress.values_mut().filter(|command| command.last_index > applied) {
+            command.retry_at = command.retry_at.max(next_review);
         }
     }
 
@@ -409,11 +434,12 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
-        if now.saturating_since(self.reviewed) > self.settings.beat_interval.saturating_mul(2) {
+        if now.saturating_since(self.reviewed) > self.settings.beat_interval.saturating_mul(PAUSE_HEARTBEATS)
+        {
             self.since = now;
         }
         self.reviewed = now;
-        self.in_progress.retain(|_, (again, _)| *again > now);
+        self.in_progress.retain(|_, command| command.retry_at > now);
         self.watch_states(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observation);
         commands.extend(self.move_leaders(now, metadata));
@@ -470,7 +496,7 @@ impl Controller {
             self.recent_fencings.pop_front();
         }
         let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-        let threshold = ((active + self.recent_fencings.len()) * 3 / 10).max(1);
+        let threshold = ((active + self.recent_fencings.len()) * FAILED_TENTHS_MAX / 10).max(1);
         self.is_braking = suspects.len() + self.recent_fencings.len() > threshold;
         if !self.is_braking {
             return suspects.len();
@@ -478,18 +504,19 @@ impl Controller {
         let is_in_progress = suspects.iter().any(|node| self.in_progress.contains_key(&Subject::Node(*node)));
         let last = self.recent_fencings.back();
         let has_waited = last.is_none_or(|at| now.saturating_since(*at) >= self.settings.beat_interval);
-        usize::from(has_waited && !is_in_progress)
+        let may_fence_one = has_waited && !is_in_progress;
+        usize::from(may_fence_one)
     }
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.
     fn track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject(command) else { return true };
-        let until = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_HEARTBEATS);
-        let is_new = !self.in_progress.contains_key(&subject);
-        if is_new {
-            self.in_progress.insert(subject, (until, LogIndex::default()));
+        if self.in_progress.contains_key(&subject) {
+            return false;
         }
-        is_new
+        let retry_at = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_HEARTBEATS);
+        self.in_progress.insert(subject, PendingCommand { retry_at, last_index: NOT_APPENDED });
+        true
     }
 }
 

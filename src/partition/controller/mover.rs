@@ -115,9 +115,8 @@ impl Controller {
     fn drop_needless_repairs(&mut self, metadata: &Metadata) {
         let comparison = self.moves.goal.compare(metadata);
         self.moves.repairs.retain(|id, change| {
-            let Some((partition, topic)) = metadata.partition(*id).zip(metadata.topic(id.topic)) else {
-                return false;
-            };
+            let Some(partition) = metadata.partition(*id) else { return false };
+            let Some(topic) = metadata.topic(id.topic) else { return false };
             let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
             comparison.difference(*id, partition).is_some()
                 && change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync))
@@ -146,7 +145,7 @@ impl Controller {
         changes.filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
     }
 
-    /// Passes the current part of a plan if nothing is left to do in it.
+    /// Finishes the current part of a plan if nothing is left to do in it.
     fn advance_plan(
         &mut self,
         now: Instant,
@@ -160,7 +159,8 @@ impl Controller {
         let is_skipped = |status: &Status| {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
-        let since = self.since.max(*self.moves.blocked_since.get_or_insert(now));
+        let blocked_since = *self.moves.blocked_since.get_or_insert(now);
+        let since = self.since.max(blocked_since);
         let has_waited = since + self.settings.plan_patience <= self.moves.current_at(now);
         if remaining.values().all(is_skipped) || has_waited {
             return self.moves.finish_part(now, plan);

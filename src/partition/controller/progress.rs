@@ -33,14 +33,13 @@ pub(super) struct Moves {
     /// The changes of the last search that are not done yet.
     pub(super) repairs: SortedMap<PartitionId, Change>,
     pub(super) draft: Option<Draft>,
-    /// An incomplete plan from elsewhere: its ID, its number of changes, and since when it has had that many.
-    pub(super) foreign_plan: Option<(PlanId, usize, Instant)>,
+    pub(super) foreign_plan: Option<ForeignPlan>,
     /// How far the metadata lags behind the log, if it does.
     lag: Option<Lag>,
     /// Time at which the mover runs next.
     pub(super) next_check: Instant,
-    /// The plan to which the remaining fields refer, and whether it is being canceled.
-    plan: Option<(PlanId, bool)>,
+    /// The plan to which the remaining fields refer.
+    plan: Option<FollowedPlan>,
     /// Number of its changes that are finished.
     pub(super) finished_changes: usize,
     /// Time since which all that is left of the current part is blocked.
@@ -51,13 +50,31 @@ pub(super) struct Moves {
     abandoned: BTreeSet<PartitionId>,
 }
 
+/// An incomplete plan that this controller has not submitted.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct ForeignPlan {
+    pub(super) id: PlanId,
+    /// Number of its changes.
+    pub(super) length: usize,
+    /// Time since which it has had that many.
+    pub(super) since: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+struct FollowedPlan {
+    id: PlanId,
+    is_cancelled: bool,
+}
+
 /// Committed entries that the controller's node has yet to apply.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Lag {
     /// The metadata has all that was committed at this time.
     current_at: Instant,
-    /// The next such time, and the commit index at it.
-    next: (Instant, LogIndex),
+    /// Becomes `current_at` once `next_commit` is applied.
+    next_at: Instant,
+    /// Commit index at `next_at`.
+    next_commit: LogIndex,
 }
 
 /// A plan of this controller that is not completely submitted.
@@ -69,13 +86,13 @@ pub(super) struct Draft {
 }
 
 impl Moves {
-    /// Notes the indexes of the controller's node before a review.
+    /// Records the indexes of the controller's node before a review.
     pub(super) fn note_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
         self.lag = match self.lag {
             _ if commit <= applied => None,
-            Some(lag) if applied < lag.next.1 => Some(lag),
-            Some(Lag { next: (current_at, _), .. }) => Some(Lag { current_at, next: (now, commit) }),
-            None => Some(Lag { current_at: now, next: (now, commit) }),
+            Some(lag) if applied < lag.next_commit => Some(lag),
+            Some(lag) => Some(Lag { current_at: lag.next_at, next_at: now, next_commit: commit }),
+            None => Some(Lag { current_at: now, next_at: now, next_commit: commit }),
         };
     }
 
@@ -95,8 +112,9 @@ impl Moves {
 
     /// Begins anew if the plan has changed, and gives partitions that have changed since their rejection another chance.
     pub(super) fn follow_plan(&mut self, metadata: &Metadata) {
-        let plan = metadata.plan().map(|plan| (plan.id, plan.is_cancelled));
-        if core::mem::replace(&mut self.plan, plan) != plan {
+        let plan = metadata.plan().map(|plan| FollowedPlan { id: plan.id, is_cancelled: plan.is_cancelled });
+        if self.plan != plan {
+            self.plan = plan;
             self.finished_changes = 0;
             self.blocked_since = None;
             self.refused.clear();
@@ -112,7 +130,7 @@ impl Moves {
         &rest[..rest.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART))]
     }
 
-    /// Passes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
+    /// Finishes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
     /// ends.
     pub(super) fn finish_part(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
         self.finished_changes += self.current_part(plan).len();

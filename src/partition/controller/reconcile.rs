@@ -53,7 +53,9 @@ impl Controller {
 
     /// Accepts the result of the driver's search.
     pub(crate) fn found(&mut self, repairs: Repairs) {
-        if core::mem::replace(&mut self.moves.search, SearchState::Idle) == SearchState::Running {
+        let is_current = self.moves.search == SearchState::Running;
+        self.moves.search = SearchState::Idle;
+        if is_current {
             self.adopt(repairs);
         }
     }
@@ -102,8 +104,11 @@ impl Controller {
         let is_plan_changing = self.moves.draft.is_some()
             || metadata.plan().is_some_and(|plan| !plan.is_complete || plan.is_cancelled);
         let is_idle = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
-        if is_plan_changing || !is_idle || now < self.moves.next_search_at || !self.finds_difference(metadata)
-        {
+        if is_plan_changing || !is_idle || now < self.moves.next_search_at {
+            return;
+        }
+        let needs_search = self.finds_difference(metadata);
+        if !needs_search {
             return;
         }
         self.moves.next_search_at =
@@ -156,7 +161,8 @@ impl Controller {
         false
     }
 
-    fn adopt(&mut self, Repairs { changes, is_plan }: Repairs) {
+    fn adopt(&mut self, repairs: Repairs) {
+        let Repairs { changes, is_plan } = repairs;
         self.moves.repairs.clear();
         self.disks.reset_liveness();
         if is_plan {

@@ -87,8 +87,9 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
         changes.retain(|change| !is_blocked(change));
         return Repairs { changes, is_plan: true };
     }
-    placements
-        .retain(|placement| changes.binary_search_by_key(&placement.partition, |it| it.partition).is_err());
+    placements.retain(|placement| {
+        changes.binary_search_by_key(&placement.partition, |change| change.partition).is_err()
+    });
     changes.extend(solve(&nodes, &placements, metadata, &mut |_, _| true));
     let in_sync =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());

@@ -62,10 +62,12 @@ pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Sta
                 && target.iter().all(|node| partition.replicas.contains(node));
             let lags =
                 |node: &&NodeId| partition.replicas.contains(node) && !partition.in_sync.contains(node);
-            match target.iter().find(lags) {
-                _ if partition.leader.is_none() => Status::Blocked(MoveObstacle::NoLeader),
-                Some(node) if !is_reordering => Status::Blocked(MoveObstacle::OutOfSync(*node)),
-                Some(_) | None => status_of_start(change.partition, partition, target, metadata, disks),
+            if partition.leader.is_none() {
+                Status::Blocked(MoveObstacle::NoLeader)
+            } else if !is_reordering && let Some(node) = target.iter().find(lags) {
+                Status::Blocked(MoveObstacle::OutOfSync(*node))
+            } else {
+                status_of_start(change.partition, partition, target, metadata, disks)
             }
         }
     }

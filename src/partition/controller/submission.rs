@@ -4,6 +4,7 @@
 //! successor cancels the incomplete plan after a timeout, and creates a new one if necessary.
 
 use super::Controller;
+use super::progress::ForeignPlan;
 use crate::base::knobs::Knob;
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -43,12 +44,13 @@ impl Controller {
             return Some(submission(further, &draft.changes[submitted..]));
         }
         self.moves.draft = None;
-        let (id, length, since) = *self.moves.foreign_plan.get_or_insert((plan.id, submitted, now));
-        if (id, length) != (plan.id, submitted) {
-            self.moves.foreign_plan = Some((plan.id, submitted, now));
+        let current = ForeignPlan { id: plan.id, length: submitted, since: now };
+        let known = self.moves.foreign_plan.get_or_insert(current);
+        if known.id != current.id || known.length != current.length {
+            *known = current;
             return None;
         }
-        let is_abandoned = now.saturating_since(since) >= self.settings.plan_patience;
+        let is_abandoned = now.saturating_since(known.since) >= self.settings.plan_patience;
         is_abandoned.then_some(Command::CancelPlan { plan: plan.id })
     }
 }

@@ -86,19 +86,21 @@ impl Controller {
             |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
         // The directory of the cluster contains the token of the node's disk. A late heartbeat from another disk is
         // ignored.
-        let is_its_disk =
-            |claimant: &&HeartbeatSender| observation.token.is_none_or(|token| token == claimant.process().0);
+        let is_its_disk = |claimant: &&HeartbeatSender| {
+            observation.token.is_none_or(|token| token == claimant.process().token)
+        };
         let claimant = watch.claimant.as_ref().filter(is_fresh).filter(is_its_disk);
         let claimant = claimant.filter(|claimant| !claimant.heartbeat.is_leaving);
         let Some(record) = metadata.node(node) else {
             // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
-            return claimant
-                .filter(|_| observation.is_member)
-                .map_or(Verdict::Unknown, |claimant| register(claimant, metadata));
+            return match claimant {
+                Some(claimant) if observation.is_member => register(claimant, metadata),
+                Some(_) | None => Verdict::Unknown,
+            };
         };
         if let Some(claimant) = claimant {
             // Only one process at a time can lock the disk, so the previous process is gone.
-            let is_successor = claimant.process().0 == record.token;
+            let is_successor = claimant.process().token == record.token;
             let is_duplicate = !is_successor && watch.sender.as_ref().is_some_and(|sender| is_fresh(&sender));
             match record.state {
                 NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
@@ -114,9 +116,11 @@ impl Controller {
             .filter(|hint| u64::from(hint.boot) == boot_low_bits(record))
             .map(|hint| hint.life);
         match record.state {
-            NodeState::Fenced => {
-                self.verdict_on_fenced(now, node, record, watch, (metadata, observation), life)
+            NodeState::Fenced if !observation.is_member => {
+                let is_empty = metadata.partitions_of(node).next().is_none();
+                if is_empty { Verdict::Forget } else { Verdict::Away }
             }
+            NodeState::Fenced => self.verdict_on_fenced(now, record, watch, life),
             NodeState::Active | NodeState::ShuttingDown => {
                 self.verdict_on_unfenced(now, record, watch, observation.is_member, life)
             }
@@ -126,16 +130,10 @@ impl Controller {
     fn verdict_on_fenced(
         &self,
         now: Instant,
-        node: NodeId,
         record: &NodeRecord,
         watch: &Watch,
-        (metadata, observation): (&Metadata, NodeObservation),
         life: Option<Life>,
     ) -> Verdict {
-        if !observation.is_member {
-            let is_empty = metadata.partitions_of(node).next().is_none();
-            return if is_empty { Verdict::Forget } else { Verdict::Away };
-        }
         let is_fresh =
             |sender: &&HeartbeatSender| now.saturating_since(sender.received_at) < self.settings.fence_delay;
         let Some(sender) = watch.sender.as_ref().filter(is_fresh) else { return Verdict::Away };
@@ -150,10 +148,8 @@ impl Controller {
         }
         // The time since the last heartbeat does not count.
         let steady = sender.received_at.saturating_since(sender.steady_since);
-        match self.hold(now, record, watch).checked_sub(steady).filter(|remaining| !remaining.is_zero()) {
-            Some(remaining) => Verdict::Held(remaining),
-            None => Verdict::Unfence,
-        }
+        let remaining = self.hold(now, record, watch).saturating_sub(steady);
+        if remaining.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining) }
     }
 
     fn verdict_on_unfenced(

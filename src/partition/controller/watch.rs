@@ -27,8 +27,25 @@ pub(super) struct HeartbeatSender {
 }
 
 impl HeartbeatSender {
-    pub(super) fn process(&self) -> (Token, BootId) {
-        (self.heartbeat.registration.token, self.heartbeat.registration.boot)
+    pub(super) fn process(&self) -> Process {
+        Process::of_sender(&self.heartbeat)
+    }
+}
+
+/// Identifies a process by its disk and its start.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Process {
+    pub token: Token,
+    pub boot: BootId,
+}
+
+impl Process {
+    fn of_sender(heartbeat: &Heartbeat) -> Process {
+        Process { token: heartbeat.registration.token, boot: heartbeat.registration.boot }
+    }
+
+    fn of_record(record: &NodeRecord) -> Process {
+        Process { token: record.token, boot: record.boot }
     }
 }
 
@@ -76,8 +93,8 @@ impl Watch {
         if let Some(record) = record {
             self.reclassify_senders(record);
         }
-        let process = (heartbeat.registration.token, heartbeat.registration.boot);
-        let registered = record.map(|record| (record.token, record.boot));
+        let process = Process::of_sender(&heartbeat);
+        let registered = record.map(Process::of_record);
         if record.is_some_and(|record| is_predecessor(process, record)) {
             // The heartbeat is from an older process with the same disk. That process is gone, and its heartbeat
             // arrived late.
@@ -115,7 +132,7 @@ impl Watch {
     ///
     /// This must precede its next heartbeat, which its earlier claim would otherwise overwrite.
     fn reclassify_senders(&mut self, record: &NodeRecord) {
-        let registered = (record.token, record.boot);
+        let registered = Process::of_record(record);
         if self.sender.as_ref().is_some_and(|sender| sender.process() != registered) {
             self.sender = None;
         }
@@ -164,7 +181,6 @@ impl Watch {
 }
 
 /// Returns whether a process used the node's disk before the registered one.
-fn is_predecessor(process: (Token, BootId), record: &NodeRecord) -> bool {
-    let (token, boot) = process;
-    token == record.token && boot < record.boot
+fn is_predecessor(process: Process, record: &NodeRecord) -> bool {
+    process.token == record.token && process.boot < record.boot
 }

@@ -483,8 +483,8 @@ impl<T> Log<T> {
     pub fn is_whole(&self) -> bool {
         let mut at = self.start;
         for batch in &self.batches {
-            let follows = batch.first == at || (at == self.start && batch.first <= at && at < batch.end());
-            if !follows {
+            let spans_start = at == self.start && (batch.first..batch.end()).contains(&at);
+            if batch.first != at && !spans_start {
                 return false;
             }
             at = batch.end();

@@ -123,7 +123,10 @@ fn placeholder(run: &Stored) -> Option<Entry<()>> {
     if run.chunks.bytes() > 0 || run.chunks.last() != WallSeconds::default() {
         return None;
     }
-    let (epoch, _) = run.epochs.iter().next().filter(|_| run.epochs.iter().count() == 1)?;
+    if run.epochs.iter().count() != 1 {
+        return None;
+    }
+    let (epoch, _) = run.epochs.iter().next()?;
     let count = u32::try_from(run.end.value() - run.start.value()).ok()?;
     let time = WallSeconds::UNKNOWN;
     Some(Entry { first: run.start, epoch, count, stamp: None, time, length: 0, records: () })

@@ -493,10 +493,11 @@ impl Metadata {
             return Err("the index of names has a name without a topic".to_owned());
         }
         let derived = Metadata::index(self.state.clone());
-        let is_derived = derived.partitions_by_node == self.partitions_by_node
+        let sets_match = derived.partitions_by_node == self.partitions_by_node
             && derived.leaderless == self.leaderless
             && derived.moving == self.moving;
-        if is_derived && derived.lagging == self.lagging && derived.partitions == self.partitions {
+        let counts_match = derived.lagging == self.lagging && derived.partitions == self.partitions;
+        if sets_match && counts_match {
             Ok(())
         } else {
             Err("a derived index does not match the records".to_owned())

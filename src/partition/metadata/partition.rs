@@ -116,8 +116,7 @@ impl Partition {
 
     /// Iterates over the nodes to which the current reassignment adds a replica.
     pub fn adding(&self) -> impl Iterator<Item = NodeId> {
-        let reassignment = self.reassignment.iter();
-        reassignment.flat_map(|reassignment| {
+        self.reassignment.iter().flat_map(|reassignment| {
             reassignment.target.iter().copied().filter(|node| !reassignment.original.contains(node))
         })
     }
@@ -141,7 +140,9 @@ impl Partition {
     pub(super) fn uncount_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging() {
             let remaining = counts.remove(&node).unwrap_or_default().saturating_sub(1);
-            counts.extend((remaining > 0).then_some((node, remaining)));
+            if remaining > 0 {
+                counts.insert(node, remaining);
+            }
         }
     }
 
@@ -232,7 +233,8 @@ impl Partition {
     /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
     /// acknowledged from then on.
     fn update_eligible(&mut self, before: &Partition, rules: &TopicRules<'_>) {
-        if self.clear_eligible_if_isr_is_full(rules) {
+        let is_isr_full = self.clear_eligible_if_isr_is_full(rules);
+        if is_isr_full {
             return;
         }
         for node in &before.in_sync {

@@ -44,8 +44,7 @@ pub(crate) struct Copies {
 impl Copies {
     #[cfg(feature = "storage")]
     pub(crate) fn complete(node: NodeId) -> Copies {
-        let (deleted, partial, missing) = Default::default();
-        Copies { node, deleted, partial, missing }
+        Copies { node, deleted: BTreeSet::new(), partial: BTreeSet::new(), missing: BTreeSet::new() }
     }
 }
 
@@ -93,7 +92,7 @@ impl Metadata {
         for (topic, record) in &mut state.topics {
             for (number, partition) in (0..).zip(&mut Arc::make_mut(record).partitions) {
                 let id = PartitionId { topic: *topic, number };
-                let replicas = Vec::from_iter((!copies.missing.contains(&id)).then_some(copies.node));
+                let replicas = if copies.missing.contains(&id) { Vec::new() } else { vec![copies.node] };
                 let in_sync = if copies.partial.contains(&id) { Vec::new() } else { replicas.clone() };
                 *partition = Partition {
                     in_sync,

@@ -216,7 +216,9 @@ impl Metadata {
             let mut inactive = 0;
             for node in assignment {
                 self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
-                inactive += usize::from(!self.is_active(*node));
+                if !self.is_active(*node) {
+                    inactive += 1;
+                }
                 if self.refuses_replicas(*node) || inactive > self.inactive_max(replicas) {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }

@@ -5,6 +5,7 @@
 //! others may change.
 
 use core::cmp::Ordering;
+use core::ops::Range;
 
 use super::super::hash;
 use super::{Change, Placement, PlanError, PlanNode, PlanNodeState};
@@ -45,13 +46,21 @@ pub(super) struct Row {
     pub(super) first: u32,
     pub(super) end: u32,
     /// Current replicas: a range of `Board::current`.
-    current: (u32, u32),
+    current_first: u32,
+    current_end: u32,
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
     /// Number of replicas that it lacks because there are too few nodes.
     pub(super) shortfall: u32,
 }
 
+impl Row {
+    fn current_range(&self) -> Range<usize> {
+        to_usize(self.current_first)..to_usize(self.current_end)
+    }
+}
+
+/// The placement that is being planned.
 pub(super) struct Board<'a> {
     pub(super) node_entries: Vec<NodeEntry>,
     pub(super) racks: Vec<Rack>,
@@ -67,7 +76,7 @@ pub(super) struct Board<'a> {
     current: Vec<u32>,
     /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
     current_load: Vec<u64>,
-    /// Rack of each seat. This list and `accepts_replicas` are separate because they are read most often.
+    /// Rack of each node. This list and `accepts_replicas` are separate because they are read most often.
     rack_of: Vec<usize>,
     accepts_replicas: Vec<bool>,
     placements: &'a [Placement],
@@ -117,10 +126,12 @@ impl<'a> Board<'a> {
             if *factor == 0 {
                 return Err(PlanError::Factorless(*partition));
             }
-            topic += u32::from(before.is_some_and(|before| before.topic != partition.topic));
+            if before.is_some_and(|before| before.topic != partition.topic) {
+                topic += 1;
+            }
             before = Some(*partition);
             let rack_cap = *caps.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
-            let start = to_index(self.current.len())?;
+            let current_first = to_index(self.current.len())?;
             for replica in replicas {
                 let node = lookup.find(*replica);
                 self.current.push(node.unwrap_or(NO_NODE));
@@ -128,14 +139,15 @@ impl<'a> Board<'a> {
                     self.current_load[to_usize(node)] += 1;
                 }
             }
-            let current = (start, to_index(self.current.len())?);
+            let current_end = to_index(self.current.len())?;
             self.rows.push(Row {
                 source,
                 key: *key,
                 topic,
                 first: 0,
                 end: 0,
-                current,
+                current_first,
+                current_end,
                 rack_cap,
                 shortfall: 0,
             });
@@ -149,7 +161,7 @@ impl<'a> Board<'a> {
         for number in 0..self.rows.len() {
             let start = self.slots.len();
             self.rows[number].first = to_index(start)?;
-            for position in to_usize(self.rows[number].current.0)..to_usize(self.rows[number].current.1) {
+            for position in self.rows[number].current_range() {
                 let node = self.current[position];
                 let stays =
                     node != NO_NODE && self.node_entries[to_usize(node)].state != PlanNodeState::Leaves;
@@ -234,7 +246,7 @@ impl<'a> Board<'a> {
     }
 
     fn current_of(&self, row: &Row) -> &[u32] {
-        &self.current[to_usize(row.current.0)..to_usize(row.current.1)]
+        &self.current[row.current_range()]
     }
 
     pub(super) fn slots_of(&self, row: &Row) -> &[u32] {
@@ -258,8 +270,9 @@ impl<'a> Board<'a> {
         if rack == self.pool() {
             return true;
         }
-        let frees = leaving != NO_NODE && self.rack_of(leaving) == rack;
-        self.count_in_rack(self.slots_of(row), rack) < row.rack_cap + u32::from(frees)
+        let leaves_this_rack = leaving != NO_NODE && self.rack_of(leaving) == rack;
+        let cap = if leaves_this_rack { row.rack_cap + 1 } else { row.rack_cap };
+        self.count_in_rack(self.slots_of(row), rack) < cap
     }
 
     /// Puts another node into a slot.
@@ -295,7 +308,7 @@ impl<'a> Board<'a> {
     pub(super) fn restore_order(&mut self) {
         for (number, node) in core::mem::take(&mut self.dropped) {
             let row = &self.rows[number];
-            let current = &self.current[to_usize(row.current.0)..to_usize(row.current.1)];
+            let current = &self.current[row.current_range()];
             let position = |node: &u32| {
                 let position = current.iter().position(|other| other == node && *node != NO_NODE);
                 position.unwrap_or(usize::MAX)
@@ -377,7 +390,9 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
             return Err(PlanError::Weightless(node.id));
         }
         let rack = node.rack.as_deref().map_or(racks.len() - 1, |name| number[name]);
-        racks[rack].nodes += u32::from(node.standing != PlanNodeState::Leaves);
+        if node.standing != PlanNodeState::Leaves {
+            racks[rack].nodes += 1;
+        }
         if node.standing == PlanNodeState::Takes {
             racks[rack].recipients.push(u32::try_from(node_entries.len()).map_err(|_| PlanError::TooMany)?);
         }

@@ -12,8 +12,10 @@
 //! The search itself does not depend on replicas, so [`super::leaders`] uses it for leaderships, too.
 
 use core::cell::RefCell;
+use core::cmp::Reverse;
 use std::collections::VecDeque;
 
+use super::super::hash;
 use super::board::{Board, NO_NODE};
 use super::fill::Unplaced;
 use super::quota::Quotas;
@@ -85,8 +87,9 @@ impl Reached<'_> {
     /// If the share of `up` is rounded up, `up` can keep what it gets. Another node's share is then rounded down, and
     /// that node has one too many if it was at its quota.
     fn by_rounding(&mut self, up: u32) {
-        for (other, at) in (0..).zip(0..self.quotas.quota.len()) {
-            if self.quotas.quota[at] > self.quotas.floor[at] && self.is_new(other) {
+        let quotas = self.quotas;
+        for (other, (quota, floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.floor)) {
+            if quota > floor && self.is_new(other) {
                 self.reach(other, Step::Round { up });
                 self.queue.push_front(other);
             }
@@ -261,12 +264,8 @@ fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> 
         let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
         let excess = (u128::from(excess) << 32) / u128::from(node_entry.weight);
         let breaks_rule = !board.has_capacity(row, node_entry.rack, NO_NODE);
-        (
-            breaks_rule,
-            !board.had_replica(row, *node),
-            excess,
-            u64::MAX - super::super::hash::score(row.key, node_entry.hash),
-            *node,
-        )
+        let needs_copy = !board.had_replica(row, *node);
+        let score = hash::score(row.key, node_entry.hash);
+        (breaks_rule, needs_copy, excess, Reverse(score), *node)
     })
 }

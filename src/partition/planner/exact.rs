@@ -8,7 +8,7 @@
 //! The Bellman-Ford algorithm finds the cycles. It examines each arc up to as many times as there are vertices, so it
 //! suits plans with a few thousand arcs. For larger plans, the certificate shows how far they are from the lower bound.
 
-use super::board::{Board, NO_NODE};
+use super::board::{Board, NO_NODE, Rack};
 use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
@@ -24,8 +24,16 @@ struct Arc {
     from: usize,
     to: usize,
     cost: i64,
-    /// Effect on a row: the node gets a replica (true), or loses it (false).
-    effect: Option<(usize, u32, bool)>,
+    effect: Option<Effect>,
+}
+
+/// What an arc does to a row.
+#[derive(Clone, Copy)]
+struct Effect {
+    row: usize,
+    node: u32,
+    /// Whether the node gets a replica. Otherwise it loses its replica.
+    adds: bool,
 }
 
 /// Improves the plan as long as possible. Returns whether it is proven that no plan is better.
@@ -75,17 +83,20 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
     let broken = 16 * slots * slots;
     let missing = 16 * broken;
     let mut arcs = Vec::new();
-    for (node, node_entry) in board
-        .node_entries
-        .iter()
-        .enumerate()
-        .filter(|(_, node_entry)| node_entry.state == super::PlanNodeState::Takes)
-    {
-        let cost = |amount: u64| match amount {
-            _ if amount < quotas.floor[node] => -unbalanced,
-            _ if amount >= node_entry.capacity => broken,
-            _ if amount < quotas.ceil[node] => 0,
-            _ => unbalanced,
+    for (node, node_entry) in board.node_entries.iter().enumerate() {
+        if node_entry.state != super::PlanNodeState::Takes {
+            continue;
+        }
+        let cost = |amount: u64| {
+            if amount < quotas.floor[node] {
+                -unbalanced
+            } else if amount >= node_entry.capacity {
+                broken
+            } else if amount < quotas.ceil[node] {
+                0
+            } else {
+                unbalanced
+            }
         };
         let amount = quotas.amount[node];
         // A rule may be broken if necessary, but the capacity of a node is never exceeded.
@@ -104,19 +115,19 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
         if slots.contains(&NO_NODE) {
             arcs.push(Arc { from: sink, to: at, cost: -missing, effect: None });
         }
-        for (rack, recipients) in board.racks.iter().enumerate() {
+        for (rack, Rack { recipients, .. }) in board.racks.iter().enumerate() {
             let used = board.count_in_rack(slots, rack);
-            let moving = slots.iter().any(|node| recipients.recipients.contains(node));
+            let moving = slots.iter().any(|node| recipients.contains(node));
             let cost = |used: u32| if used < board.cap_in(row, rack) { 0 } else { broken };
             let at = vertices.rack(number, rack);
             arcs.push(Arc { from: vertices.row(number), to: at, cost: cost(used), effect: None });
             if moving {
                 arcs.push(Arc { from: at, to: vertices.row(number), cost: -cost(used - 1), effect: None });
             }
-            for node in &recipients.recipients {
+            for node in recipients {
                 let cost = i64::from(!board.had_replica(row, *node));
                 let has_replica = slots.contains(node);
-                let effect = Some((number, *node, !has_replica));
+                let effect = Some(Effect { row: number, node: *node, adds: !has_replica });
                 arcs.push(if has_replica {
                     Arc { from: to_usize(*node), to: at, cost: -cost, effect }
                 } else {
@@ -165,11 +176,11 @@ fn negative_cycle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
 /// Changes the plan along a cycle. In each row, the nodes that lose a replica are replaced by those that get one.
 fn apply_cycle(board: &mut Board<'_>, quotas: &mut Quotas, cycle: &[Arc]) {
     let effects = || cycle.iter().filter_map(|arc| arc.effect);
-    for (row, leaving, _) in effects().filter(|(_, _, gets)| !gets) {
-        board.replace(row, leaving, NO_NODE);
-        quotas.amount[to_usize(leaving)] -= 1;
+    for Effect { row, node, .. } in effects().filter(|effect| !effect.adds) {
+        board.replace(row, node, NO_NODE);
+        quotas.amount[to_usize(node)] -= 1;
     }
-    for (row, node, _) in effects().filter(|(_, _, gets)| *gets) {
+    for Effect { row, node, .. } in effects().filter(|effect| effect.adds) {
         board.replace(row, NO_NODE, node);
         quotas.amount[to_usize(node)] += 1;
     }

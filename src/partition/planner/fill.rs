@@ -38,7 +38,7 @@ pub(super) fn fill(board: &mut Board<'_>, quotas: &mut Quotas) -> Unplaced {
     let mut spread = Spread::of(board, &recipients);
     for (node, mut slots) in overloaded.iter().zip(slots_of(board, &overloaded)) {
         while quotas.is_overloaded(*node) {
-            let Some((_, _, Reverse(slot), row)) = slots.pop() else { break };
+            let Some(Movable { slot: Reverse(slot), row, .. }) = slots.pop() else { break };
             let topic = board.rows[row].topic;
             let cap = |recipient: u32| spread.has_capacity(board, topic, recipient);
             if let Some(recipient) = recipients.take(board, quotas, row, *node, cap) {
@@ -83,9 +83,15 @@ fn fill_vacancies(
     }
 }
 
-/// A slot that may be emptied: the position of its replica among those of the same topic on its node, a hash that
-/// breaks ties, the slot, and its row. The greatest is emptied first.
-type Movable = (u64, Reverse<u64>, Reverse<usize>, usize);
+/// A slot that may be emptied. The greatest is emptied first.
+#[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
+struct Movable {
+    /// Position of its replica among those of the same topic on its node, from 1.
+    rank_in_topic: u64,
+    tie_breaker: Reverse<u64>,
+    slot: Reverse<usize>,
+    row: usize,
+}
 
 /// Returns the slots of each of these nodes, in a heap.
 ///
@@ -98,7 +104,8 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
     }
     let mut found: Vec<Vec<Movable>> = vec![Vec::new(); nodes.len()];
     // The last topic seen on each node, and how often it was seen.
-    let mut seen = vec![(u32::MAX, 0_u64); nodes.len()];
+    let mut last_topic = vec![None; nodes.len()];
+    let mut rank_in_topic = vec![0_u64; nodes.len()];
     for (number, row) in board.rows.iter().enumerate() {
         let slots = to_usize(row.first)..to_usize(row.end);
         for (slot, &node) in slots.clone().zip(&board.slots[slots]) {
@@ -106,8 +113,17 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
                 continue;
             }
             let at = place[to_usize(node)];
-            seen[at] = if seen[at].0 == row.topic { (row.topic, seen[at].1 + 1) } else { (row.topic, 1) };
-            found[at].push((seen[at].1, Reverse(hash::place(row.key)), Reverse(slot), number));
+            if last_topic[at] != Some(row.topic) {
+                last_topic[at] = Some(row.topic);
+                rank_in_topic[at] = 0;
+            }
+            rank_in_topic[at] += 1;
+            found[at].push(Movable {
+                rank_in_topic: rank_in_topic[at],
+                tie_breaker: Reverse(hash::place(row.key)),
+                slot: Reverse(slot),
+                row: number,
+            });
         }
     }
     found.into_iter().map(BinaryHeap::from).collect()
@@ -117,10 +133,19 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
 struct NodesBelowQuota {
     /// Number of replicas that the nodes of each rack lack in total.
     missing: Vec<u64>,
-    /// For each rack, its nodes below their quota: the part of the quota that the node lacks, in units of 2^-32; a hash
-    /// that breaks ties; the number of the node.
-    queues: Vec<BinaryHeap<(u64, u64, u32)>>,
-    skipped: Vec<(u64, u64, u32)>,
+    /// For each rack, its nodes below their quota.
+    queues: Vec<BinaryHeap<Candidate>>,
+    /// Buffer for the nodes that [`pop`](Self::pop) puts back.
+    skipped: Vec<Candidate>,
+}
+
+/// A node below its quota. The greatest gets the next replica.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Candidate {
+    /// The part of its quota that it lacks, in units of 2^-32.
+    deficit: u64,
+    tie_breaker: u64,
+    node: u32,
 }
 
 impl NodesBelowQuota {
@@ -135,11 +160,12 @@ impl NodesBelowQuota {
         recipients
     }
 
-    fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> (u64, u64, u32) {
+    fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> Candidate {
         let missing = quotas.missing(node);
-        let part = (u128::from(missing) << 32) / u128::from(quotas.quota[to_usize(node)].max(1));
-        let part = u64::try_from(part).expect("at most one");
-        (part, hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing)), node)
+        let deficit = (u128::from(missing) << 32) / u128::from(quotas.quota[to_usize(node)].max(1));
+        let deficit = u64::try_from(deficit).expect("at most one");
+        let tie_breaker = hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing));
+        Candidate { deficit, tie_breaker, node }
     }
 
     /// Chooses a node for a replica of a row, when the replica on `leaving` is removed. Nodes for which `has_capacity` is
@@ -198,8 +224,8 @@ impl NodesBelowQuota {
         let queue = &mut self.queues[rack];
         let mut found = None;
         while let Some(entry) = queue.pop() {
-            if !slots.contains(&entry.2) && has_capacity(entry.2) {
-                found = Some(entry.2);
+            if !slots.contains(&entry.node) && has_capacity(entry.node) {
+                found = Some(entry.node);
                 break;
             }
             self.skipped.push(entry);
@@ -272,9 +298,8 @@ impl Spread {
     fn of(board: &Board<'_>, recipients: &NodesBelowQuota) -> Spread {
         let mut spread = Spread { counts: SortedMap::new(), totals: Vec::new(), weights: weights(board) };
         let mut is_below_quota = vec![false; board.node_entries.len()];
-        let waiting = recipients.queues.iter().flat_map(BinaryHeap::iter);
-        for (_, _, node) in waiting {
-            is_below_quota[to_usize(*node)] = true;
+        for candidate in recipients.queues.iter().flat_map(BinaryHeap::iter) {
+            is_below_quota[to_usize(candidate.node)] = true;
         }
         for row in &board.rows {
             spread.totals.resize(to_usize(row.topic) + 1, 0);

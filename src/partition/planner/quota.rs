@@ -115,7 +115,7 @@ pub(super) fn replicas(board: &Board<'_>) -> Quotas {
     }
     let bound = |recipient: &Recipient| {
         let rack = board.node_entries[to_usize(recipient.node)].rack;
-        (rack, bounds.rack[rack])
+        RackLimit { rack, limit: bounds.rack[rack] }
     };
     round_shares(&mut quotas, &found, bounds.total, bound);
     quotas
@@ -147,7 +147,7 @@ fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Rec
         board.racks.iter().flat_map(|rack| &rack.recipients).map(recipient).map(adjust).collect();
     let total = led.iter().sum();
     let shares = shares(&recipients, total);
-    round_shares(&mut quotas, &shares, total, |_| (0, u64::MAX));
+    round_shares(&mut quotas, &shares, total, |_| RackLimit { rack: 0, limit: u64::MAX });
     quotas
 }
 
@@ -174,7 +174,9 @@ impl Bounds {
             let wanted =
                 row.end - row.first - u32::try_from(kept.clone().count()).expect("at most the factor");
             bounds.total += u64::from(wanted);
-            bounds.rows += u64::from(wanted > 0);
+            if wanted > 0 {
+                bounds.rows += 1;
+            }
             *shapes.entry((wanted, row.rack_cap)).or_insert(0) += 1;
             // Each replica that stays on an unavailable node reduces what its rack can take by one, unless the rack has
             // room to spare.
@@ -196,17 +198,16 @@ impl Bounds {
                 bounds.rack[rack] = bounds.rack[rack].wrapping_add(max);
             }
         }
-        let max: u64 = (0..board.racks.len())
-            .map(|rack| {
-                let inside = board.racks[rack].recipients.iter();
-                let inside: u64 = inside
-                    .map(|node| board.node_entries[to_usize(*node)].capacity.min(bounds.rows))
-                    .fold(0, u64::saturating_add);
-                bounds.rack[rack] = bounds.rack[rack].min(inside);
-                bounds.rack[rack]
-            })
-            .fold(0, u64::saturating_add);
-        bounds.total = bounds.total.min(max);
+        let mut total_capacity = 0_u64;
+        for (rack, limit) in board.racks.iter().zip(&mut bounds.rack) {
+            let capacities = rack
+                .recipients
+                .iter()
+                .map(|node| board.node_entries[to_usize(*node)].capacity.min(bounds.rows));
+            *limit = capacities.fold(0, u64::saturating_add).min(*limit);
+            total_capacity = total_capacity.saturating_add(*limit);
+        }
+        bounds.total = bounds.total.min(total_capacity);
         bounds
     }
 }
@@ -216,7 +217,7 @@ impl Bounds {
 struct Share {
     whole: u64,
     remainder: u128,
-    of: u128,
+    denominator: u128,
 }
 
 /// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
@@ -242,21 +243,27 @@ fn shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
     }
     let share = |(recipient, is_full): (&Recipient, &bool)| {
         if *is_full || weights == 0 {
-            return (*recipient, Share { whole: recipient.max, remainder: 0, of: 1 });
+            return (*recipient, Share { whole: recipient.max, remainder: 0, denominator: 1 });
         }
         let product = remaining * u128::from(recipient.weight);
         let whole = u64::try_from(product / weights).expect("at most the total");
-        (*recipient, Share { whole, remainder: product % weights, of: weights })
+        (*recipient, Share { whole, remainder: product % weights, denominator: weights })
     };
     recipients.iter().zip(&is_full).map(share).collect()
 }
 
 /// Returns whether the sum of shares exceeds `bound`. All shares with a fraction have the same denominator.
 fn sum_exceeds(shares: &[Share], bound: u64) -> bool {
-    let of = shares.iter().map(|share| share.of).max().unwrap_or(1);
+    let denominator = shares.iter().map(|share| share.denominator).max().unwrap_or(1);
     let whole: u128 = shares.iter().map(|share| u128::from(share.whole)).sum();
     let remainder: u128 = shares.iter().map(|share| share.remainder).sum();
-    whole * of + remainder > u128::from(bound) * of
+    whole * denominator + remainder > u128::from(bound) * denominator
+}
+
+/// The rack of a node, and the maximum amount in that rack.
+struct RackLimit {
+    rack: usize,
+    limit: u64,
 }
 
 /// Rounds the shares: all of them down, and then some up by one until the total is reached, as far as the limits of the
@@ -265,29 +272,29 @@ fn round_shares(
     quotas: &mut Quotas,
     shares: &[(Recipient, Share)],
     total: u64,
-    rack: impl Fn(&Recipient) -> (usize, u64),
+    limit_of: impl Fn(&Recipient) -> RackLimit,
 ) {
     let mut in_rack = SortedMap::new();
     let mut remaining = total;
     for (recipient, share) in shares {
         let node = to_usize(recipient.node);
         quotas.floor[node] = share.whole;
-        quotas.ceil[node] = share.whole + u64::from(share.remainder > 0);
+        quotas.ceil[node] = if share.remainder > 0 { share.whole + 1 } else { share.whole };
         quotas.quota[node] = share.whole;
-        *in_rack.entry(rack(recipient).0).or_insert(0) += share.whole;
+        *in_rack.entry(limit_of(recipient).rack).or_insert(0) += share.whole;
         remaining -= share.whole;
     }
     let mut order: Vec<&(Recipient, Share)> =
         shares.iter().filter(|(_, share)| share.remainder > 0).collect();
     order.sort_by_key(|(recipient, share)| {
         let is_above = recipient.amount > share.whole;
-        let remainder = (share.remainder << 32) / share.of;
+        let remainder = (share.remainder << 32) / share.denominator;
         (Reverse(is_above), recipient.burden, Reverse(remainder), Reverse(recipient.hash), recipient.node)
     });
     for (recipient, _) in order {
-        let (rack, bound) = rack(recipient);
+        let RackLimit { rack, limit } = limit_of(recipient);
         let inside = in_rack.get_mut(&rack).expect("each taker was counted");
-        if remaining > 0 && *inside < bound {
+        if remaining > 0 && *inside < limit {
             quotas.quota[to_usize(recipient.node)] += 1;
             *inside += 1;
             remaining -= 1;

@@ -185,7 +185,8 @@ pub(crate) fn select(
         let is_paused = is_at_risk && is_safe && !copied.is_empty();
         schedule.is_paused |= is_paused;
         let is_limited = copied.iter().any(|node| !loads.has_capacity(*node, current_state.leader));
-        if is_paused || is_limited || !admit(partition, &copied) {
+        let is_admitted = !is_paused && !is_limited && admit(partition, &copied);
+        if !is_admitted {
             schedule.waiting += 1;
             continue;
         }

@@ -125,7 +125,8 @@ impl Replica {
         let last = self.epochs.of_last_record(self.log.end);
         let is_next = batch.first == self.log.end && batch.count > 0;
         let fits = batch.first.value().checked_add(batch.count.into()).is_some();
-        is_next && fits && batch.epoch <= epoch && last.is_none_or(|last| last <= batch.epoch)
+        let is_epoch_valid = batch.epoch <= epoch && last.is_none_or(|last| last <= batch.epoch);
+        is_next && fits && is_epoch_valid
     }
 
     /// Truncates the log to the point where it agrees with the leader's. There, `epoch` ends at `end`, and none of the

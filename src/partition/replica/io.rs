@@ -65,6 +65,11 @@ pub struct Fetch {
 }
 
 impl Fetch {
+    /// Returns the durable start of the follower's log.
+    pub(crate) fn log_start(&self) -> Offset {
+        let (_, start) = self.knows;
+        start
+    }
     /// The offset of a fetch that asks only for the start of the leader's log.
     pub(crate) const BEYOND: Offset = Offset::new(u64::MAX);
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError, Stamp};
-use super::leadership::{Joiner, Leader, PendingWrite, Progress, Reported};
+use super::leadership::{Joiner, Leader, PendingProposal, PendingWrite, Progress, Reported};
 use super::producers::Written;
 use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
@@ -40,12 +40,14 @@ pub struct Produce {
 
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
-        let proposal = leader.proposal.as_ref().map(|(_, retry_at)| *retry_at);
-        let lagging = self.others_in_sync().filter(|_| proposal.is_none());
-        let lag_timeout = lagging.filter_map(|node| self.lag_deadline(leader, node)).min();
+        // The ISR shrinks only while no proposal is open.
+        let isr_timeout = match &leader.proposal {
+            Some(proposal) => Some(proposal.retry_at),
+            None => self.others_in_sync().filter_map(|node| self.lag_deadline(leader, node)).min(),
+        };
         let write_timeout = leader.waiting.iter().map(|write| write.until).min();
         let joiner_timeout = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
-        [proposal, lag_timeout, write_timeout, joiner_timeout].into_iter().flatten().min()
+        [isr_timeout, write_timeout, joiner_timeout].into_iter().flatten().min()
     }
 
     /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
@@ -87,7 +89,7 @@ impl Replica {
         let is_proposed = |(node, _): &(NodeId, NodeEpoch)| leader.proposed.contains(node);
         let proposal = leader.proposal.as_ref();
         assert!(
-            proposal.is_none_or(|(alteration, _)| alteration.in_sync.iter().all(is_proposed)),
+            proposal.is_none_or(|proposal| proposal.alteration.in_sync.iter().all(is_proposed)),
             "a proposed replica counts"
         );
         let ascends =
@@ -165,7 +167,8 @@ impl Replica {
     /// The producer gets its response once the original batch satisfies `acks`.
     pub fn produced_before(&mut self, request: RequestId, acks: Acks, until: Instant, written: Written) {
         let is_leader_ack = acks != Acks::All;
-        let is_done = written.end() <= if is_leader_ack { self.log.durable } else { self.high_watermark };
+        let acknowledged_end = if is_leader_ack { self.log.durable } else { self.high_watermark };
+        let is_done = written.end() <= acknowledged_end;
         let result = match self.may_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
             _ if is_done => Ok(written.first),
@@ -286,7 +289,8 @@ impl Replica {
     fn record_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         let before = leader.followers.get(&from).filter(|progress| progress.session == fetch.session);
-        let start = Reported::next(before.map(|progress| progress.start), now, fetch.knows.1, self.log.start);
+        let start =
+            Reported::next(before.map(|progress| progress.start), now, fetch.log_start(), self.log.start);
         let end = Reported::next(before.map(|progress| progress.end), now, fetch.at, self.log.end);
         leader.followers.insert(from, Progress { session: fetch.session, start, end });
     }
@@ -299,13 +303,13 @@ impl Replica {
         }
     }
 
-    /// Notes the start of a follower that fetches no records, if its log has matched in this epoch.
+    /// Records the start of a follower that fetches no records, if its log has matched in this epoch.
     fn record_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         if let Some(progress) =
             leader.followers.get_mut(&from).filter(|progress| progress.session == fetch.session)
         {
-            let start = fetch.knows.1.max(progress.start.offset);
+            let start = fetch.log_start().max(progress.start.offset);
             progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
             self.advance_high_watermark();
         }
@@ -327,7 +331,8 @@ impl Replica {
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
         let keeps_up = progress.end.offset == self.log.end
             || progress.end.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
-        if !has_no_proposal || !may_join || !has_committed || !keeps_up {
+        let is_in_sync = has_committed && keeps_up;
+        if !has_no_proposal || !may_join || !is_in_sync {
             return;
         }
         let mut in_sync = record.in_sync.clone();
@@ -351,13 +356,16 @@ impl Replica {
             voids_earlier,
         };
         leader.proposed.extend(in_sync);
-        leader.proposal = Some((alteration.clone(), now + self.settings.proposal_timeout));
+        leader.proposal = Some(PendingProposal {
+            alteration: alteration.clone(),
+            retry_at: now + self.settings.proposal_timeout,
+        });
         self.effects.push_back(Effect::Propose(alteration));
     }
 
     fn proposal(&self) -> Option<&Alteration> {
         match &self.role {
-            Role::Leader(leader) => leader.proposal.as_ref().map(|(alteration, _)| alteration),
+            Role::Leader(leader) => leader.proposal.as_ref().map(|proposal| &proposal.alteration),
             Role::Follower { .. } | Role::Idle => None,
         }
     }
@@ -392,12 +400,11 @@ impl Replica {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.drop_lagging_joiners(now);
         self.fail_waiting(|write| write.until <= now, ProduceError::TimedOut);
-        let retry_at = now + self.settings.proposal_timeout;
         let Role::Leader(leader) = &mut self.role else { return };
-        if let Some((alteration, due)) = &mut leader.proposal {
-            if *due <= now {
-                *due = retry_at;
-                self.effects.push_back(Effect::Propose(alteration.clone()));
+        if let Some(proposal) = &mut leader.proposal {
+            if proposal.retry_at <= now {
+                proposal.retry_at = now + self.settings.proposal_timeout;
+                self.effects.push_back(Effect::Propose(proposal.alteration.clone()));
             }
             return;
         }

@@ -31,10 +31,17 @@ pub(super) struct Leader {
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
     /// accepted.
     pub(super) proposed: BTreeSet<NodeId>,
-    /// Latest proposal while its outcome is unknown, and the time at which it is repeated.
-    pub(super) proposal: Option<(Alteration, Instant)>,
+    /// Latest proposal while its outcome is unknown.
+    pub(super) proposal: Option<PendingProposal>,
     /// Waiting producers, in the order of their records.
     pub(super) waiting: VecDeque<PendingWrite>,
+}
+
+/// A proposed ISR change.
+#[derive(Clone, Debug, Deserialize, Hash, Serialize)]
+pub(super) struct PendingProposal {
+    pub(super) alteration: Alteration,
+    pub(super) retry_at: Instant,
 }
 
 /// Progress of a follower.
@@ -107,7 +114,7 @@ impl Joiner {
         }
     }
 
-    /// Notes a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
+    /// Handles a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
     pub(super) fn on_fetch(&mut self, now: Instant, at: Offset, log: Range<Offset>, lag_max: Duration) {
         if at <= self.fetched {
             return;
@@ -119,7 +126,8 @@ impl Joiner {
             return;
         }
         let round = now.saturating_since(before.at);
-        let is_steady = self.last_round.replace(round).is_some_and(|last| last <= round);
+        let is_steady = self.last_round.is_some_and(|last| last <= round);
+        self.last_round = Some(round);
         // The deadline counts from the start of this round, so the next one has to fit, too.
         if round < lag_max / 2 && (is_steady || self.awaited_until.is_some()) {
             self.awaited_until = Some(before.at + lag_max);
@@ -168,10 +176,11 @@ impl Leader {
     /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
     pub(super) fn lags_since(&self, node: NodeId, log: Range<Offset>) -> Option<Instant> {
         let Some(progress) = self.followers.get(&node) else { return Some(self.since) };
-        let since = |(reported, own): (Reported, Offset)| {
-            (reported.offset < own).then(|| reported.caught_up.map_or(self.since, |at| at.max(self.since)))
+        let since = |reported: Reported, leader_offset: Offset| {
+            let caught_up = reported.caught_up.map_or(self.since, |at| at.max(self.since));
+            (reported.offset < leader_offset).then_some(caught_up)
         };
-        [(progress.start, log.start), (progress.end, log.end)].into_iter().filter_map(since).min()
+        [since(progress.start, log.start), since(progress.end, log.end)].into_iter().flatten().min()
     }
 
     /// Returns the followers outside the ISR for which commits wait.

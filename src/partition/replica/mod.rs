@@ -533,9 +533,9 @@ impl Replica {
         );
         assert!(start <= self.high_watermark, "what is not committed was dropped");
         assert!(self.epochs.iter().all(|(_, first)| first <= end), "an epoch begins behind the end");
-        let ascends =
-            |((a, from), (b, to)): ((LeaderEpoch, Offset), (LeaderEpoch, Offset))| a < b && from < to;
-        assert!(self.epochs.iter().zip(self.epochs.iter().skip(1)).all(ascends), "epochs ascend");
+        for ((epoch, first), (next_epoch, next_first)) in self.epochs.iter().zip(self.epochs.iter().skip(1)) {
+            assert!(epoch < next_epoch && first < next_first, "epochs ascend");
+        }
         if let Role::Leader(leader) = &self.role {
             self.assert_leader_invariants(leader);
         }

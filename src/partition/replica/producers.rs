@@ -18,14 +18,14 @@
 //!
 //! # Fencing
 //!
-//! A producer that pipelines its batches needs an ID for each. From feature level 6, these are the *lanes* of one identity: 32
+//! A producer that pipelines its batches needs an ID for each. From feature level 6, these are the *slots* of one producer: 32
 //! consecutive IDs that share their sequence numbers. A number is never used twice, even if its batch has failed, so it
-//! is also the producer's *epoch*. A batch in the log fences all batches of its identity with lower numbers, and a delayed copy of
+//! is also the producer's *epoch*. A batch in the log fences all batches of its producer with lower numbers, and a delayed copy of
 //! a batch that has timed out cannot follow a later one.
 //!
 //! ```text
-//!   sent:   lane 0: 0..3    lane 1: 3..5, unknown    lane 0: 5..6
-//!   log:  │ lane 0: 0..3 │ lane 0: 5..6 │            3..5 arrives now ─► fenced
+//!   sent:   slot 0: 0..3    slot 1: 3..5, unknown    slot 0: 5..6
+//!   log:  │ slot 0: 0..3 │ slot 0: 5..6 │            3..5 arrives now ─► fenced
 //! ```
 //!
 //! # Bounds
@@ -44,7 +44,7 @@ use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
-/// Number of producer IDs of one identity. The first is a multiple of it.
+/// Number of producer IDs of one pipelining producer. The first is a multiple of it.
 pub(crate) const LANES: u64 = 32;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
 const RECENT_BATCHES: usize = 5;
@@ -115,7 +115,7 @@ impl Producers {
         if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
 
-    /// Works as [`judge`](Producers::judge) for a lane of an identity, which may skip the numbers of batches that have failed.
+    /// Works as [`judge`](Producers::judge) for a slot of a pipelining producer, which may skip the numbers of batches that have failed.
     pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
         if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
             return repeats;
@@ -233,7 +233,7 @@ impl Producers {
 
 /// Removes the batches of one producer that a summary does not need.
 fn forget_old(written: &mut VecDeque<Written>, committed: Offset) {
-    // A lane is reused after a timeout, so it can have many uncommitted batches.
+    // A slot is reused after a timeout, so it can have many uncommitted batches.
     let uncommitted = written.len() - written.partition_point(|batch| batch.end() <= committed);
     let kept = RECENT_BATCHES.max(uncommitted.min(UNCOMMITTED_MAX) + 1);
     written.drain(..written.len().saturating_sub(kept));

@@ -33,16 +33,13 @@ impl Replicas {
         consume: Consume,
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
-        let (waiting, limit) = match self.mailboxes.origin(request) {
-            Some(_) => (
-                self.consumer_deadlines.len(),
-                self.settings.waiting_max.saturating_mul(EXCHANGE_LIMIT_FACTOR),
-            ),
-            None => (
-                self.consumer_deadlines.len().saturating_sub(self.mailboxes.pending_count()),
-                self.settings.waiting_max,
-            ),
-        };
+        let mut waiting = self.consumer_deadlines.len();
+        let mut limit = self.settings.waiting_max;
+        if self.mailboxes.origin(request).is_some() {
+            limit = limit.saturating_mul(EXCHANGE_LIMIT_FACTOR);
+        } else {
+            waiting = waiting.saturating_sub(self.mailboxes.pending_count());
+        }
         if waiting + self.reads.len() >= limit {
             return Err(PartitionRequestError::Busy);
         }
@@ -72,22 +69,29 @@ impl Replicas {
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
-        consumer.is_queued &= !is_admitted;
+        if is_admitted {
+            consumer.is_queued = false;
+        }
         let consumer = *consumer;
         let end = hosted.replica.high_watermark();
         let Consumer { consume: Consume { from, bytes, .. }, condition, reading, read_to, is_queued, .. } =
             consumer;
-        let checked = hosted.check(&consumer);
-        if checked.is_err() || self.mailboxes.is_orphan(request) {
-            self.complete_consumer(id, request, Err(checked.err().unwrap_or(PartitionRequestError::Busy)));
+        if let Err(error) = hosted.check(&consumer) {
+            self.complete_consumer(id, request, Err(error));
             return 0;
         }
+        if self.mailboxes.is_orphan(request) {
+            self.complete_consumer(id, request, Err(PartitionRequestError::Busy));
+            return 0;
+        }
+        let has_new_records = from < end && read_to != Some(end);
+        let is_in_progress = reading.is_some() || is_queued;
         let until = match condition {
             WaitCondition::Deletion(start) => {
                 self.delete_before(id, request, start);
                 return 0;
             }
-            _ if from >= end || reading.is_some() || is_queued || read_to == Some(end) => return 0,
+            _ if !has_new_records || is_in_progress => return 0,
             WaitCondition::Epoch => {
                 let batches = Vec::from_iter(hosted.header_at(from));
                 self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
@@ -99,11 +103,13 @@ impl Replicas {
         let mut bytes = to_usize(bytes).min(self.settings.answer_bytes);
         if is_admitted {
             bytes = bytes.min(self.mailboxes.turn_bytes(request));
-        } else if let WaitCondition::Records(backlog) = condition
-            && self.mailboxes.queue(request, hosted.estimate(from..until, bytes), backlog.is_some())
-        {
-            hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
-            return 0;
+        } else if let WaitCondition::Records(backlog) = condition {
+            let must_wait =
+                self.mailboxes.queue(request, hosted.estimate(from..until, bytes), backlog.is_some());
+            if must_wait {
+                hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
+                return 0;
+            }
         }
         match hosted.find(id, from..until, bytes) {
             RecordSource::InMemory(batches) => {
@@ -134,7 +140,8 @@ impl Replicas {
     pub(super) fn fail_read(&mut self, id: PartitionId, request: RequestId) {
         let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request));
         // If the damage begins at the offset of a deletion, the batch before it shows that.
-        if let Some(consumer) = consumer.filter(|it| it.condition == WaitCondition::Boundary(it.consume.from))
+        if let Some(consumer) = consumer
+            && consumer.condition == WaitCondition::Boundary(consumer.consume.from)
         {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
             self.touched.insert(id);
@@ -184,15 +191,15 @@ impl Replicas {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
             let high_watermark = hosted.replica.high_watermark();
+            let has_new_records =
+                consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark);
             let answer = match consumer.condition {
                 WaitCondition::Boundary(_) => Err(PartitionRequestError::NotAvailable),
-                WaitCondition::Deletion(_) => {
-                    let isr_error = hosted.replica.may_produce(Acks::All).err();
-                    Err(isr_error.map_or(PartitionRequestError::TimedOut, PartitionRequestError::from))
-                }
-                _ if (consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark))
-                    && !self.mailboxes.is_orphan(request) =>
-                {
+                WaitCondition::Deletion(_) => match hosted.replica.may_produce(Acks::All) {
+                    Ok(()) => Err(PartitionRequestError::TimedOut),
+                    Err(error) => Err(error.into()),
+                },
+                _ if has_new_records && !self.mailboxes.is_orphan(request) => {
                     consumer.until = now + WAIT_MAX;
                     self.consumer_deadlines.insert((consumer.until, (request, id)));
                     self.touched.insert(id);
@@ -247,20 +254,27 @@ impl Replicas {
         let record = &hosted.replica.view().partition;
         let high_watermark =
             replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
-        let [start, high_watermark] = [part.start, part.end].map(|offset| offset.min(high_watermark));
-        Ok(Answer::Offsets { start, high_watermark, end: replica.log().end, followers: replica.followers() })
+        Ok(Answer::Offsets {
+            start: part.start.min(high_watermark),
+            high_watermark: part.end.min(high_watermark),
+            end: replica.log().end,
+            followers: replica.followers(),
+        })
     }
 }
 
 impl Hosted {
     /// Checks that a consumer can read from its offset, now or after the next commit.
-    fn check(&self, Consumer { consume, condition, .. }: &Consumer) -> Result<(), PartitionRequestError> {
+    fn check(&self, consumer: &Consumer) -> Result<(), PartitionRequestError> {
+        let Consumer { consume, condition, .. } = consumer;
         let replica = &self.replica;
         let record = &replica.view().partition;
-        let not_leader = |error| offset_error(error, record.leader, record.leader_epoch);
         let latest = replica.latest();
         if replica.leads().is_none() && !consume.from_anybody {
-            return Err(latest.map_or_else(not_leader, |_| PartitionRequestError::NotAvailable));
+            return Err(match latest {
+                Ok(_) => PartitionRequestError::NotAvailable,
+                Err(error) => offset_error(error, record.leader, record.leader_epoch),
+            });
         }
         let start = replica.log().start;
         let end = replica.high_watermark();

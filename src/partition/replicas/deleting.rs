@@ -56,7 +56,8 @@ impl Replicas {
     pub(super) fn delete_before(&mut self, id: PartitionId, request: RequestId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let before = hosted.replica.log().start;
-        if hosted.replica.trim(start) > before {
+        let after = hosted.replica.trim(start);
+        if after > before {
             return self.apply_effects(id);
         }
         if before >= start && hosted.replica.has_committed_start(start) {
@@ -82,12 +83,7 @@ impl Replicas {
     pub(super) fn adopt_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let log = hosted.replica.log();
-        let mut end = Offset::default();
-        let mut follows =
-            |(_, it): &(_, Written)| it.count > 0 && core::mem::replace(&mut end, it.end()) <= it.first;
-        deleted.truncate(
-            deleted.iter().take_while(|it| it.1.end() <= start).take_while(|it| follows(it)).count(),
-        );
+        deleted.truncate(valid_prefix_length(&deleted, start));
         if (log.start, log.end) != (start, start)
             || hosted.producers.within(Offset::default()..start) == deleted
         {
@@ -107,4 +103,16 @@ impl Replicas {
             self.change(id.tombstones(), what);
         }
     }
+}
+
+/// Returns how many of the first tombstones are non-empty, in order, and end at or before `start`.
+fn valid_prefix_length(deleted: &Deleted, start: Offset) -> usize {
+    let mut previous_end = Offset::default();
+    for (position, (_, batch)) in deleted.iter().enumerate() {
+        if batch.end() > start || batch.count == 0 || batch.first < previous_end {
+            return position;
+        }
+        previous_end = batch.end();
+    }
+    deleted.len()
 }

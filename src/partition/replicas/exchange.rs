@@ -52,8 +52,9 @@ pub struct Exchange {
 impl Exchange {
     /// Iterates over the partitions whose records it deletes, each with the offset.
     pub(crate) fn deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        self.questions.iter().filter_map(|(_, it)| {
-            if let Question::Delete(offset) = it.question { Some((it.partition, offset)) } else { None }
+        self.questions.iter().filter_map(|(_, addressed)| {
+            let Question::Delete(offset) = addressed.question else { return None };
+            Some((addressed.partition, offset))
         })
     }
 }
@@ -84,7 +85,7 @@ pub enum Question {
     Epoch(Consume),
     /// Delete the batches that end at or before this offset, and return the offsets of the log.
     Delete(Offset),
-    /// Append a batch unless a later one of its identity [fences](crate::partition::replica::producers#fencing) it. With a stamp, the
+    /// Append a batch unless a later one of its producer [fences](crate::partition::replica::producers#fencing) it. With a stamp, the
     /// log must contain that batch, as for [`After`](Question::After).
     Fencing(Option<Stamp>, Produce),
     /// Answer as for a batch of this many bytes, but write nothing.
@@ -172,7 +173,7 @@ impl Question {
     }
 }
 
-/// Identifies a mailbox among those of all processes of a node.
+/// Identifies a mailbox among those of all processes of a node: the session of the process, and a number within it.
 pub(crate) type MailboxId = (Option<NodeEpoch>, u64);
 
 /// The reply to an [`Exchange`].

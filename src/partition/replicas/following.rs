@@ -83,7 +83,9 @@ impl Replicas {
         if !records.is_empty() && !self.is_disk_full {
             // The leader may have predicted the fetch. Records that continue the log are valid whatever the follower knew.
             awaited = self.replica(id).and_then(Replica::awaited);
-            fetched.fetch.knows = awaited.map_or(fetched.fetch.knows, |(_, fetch)| fetch.knows);
+            if let Some((_, fetch)) = awaited {
+                fetched.fetch.knows = fetch.knows;
+            }
         }
         let is_awaited = awaited == Some((from, fetched.fetch));
         let is_out_of_space = !records.is_empty() && self.usage.is_at_limit();

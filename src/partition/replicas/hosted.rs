@@ -76,7 +76,7 @@ impl Hosted {
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
         let before = self.parked.remove(&follower);
         let needs_update = before.as_ref().is_some_and(|before| before.fetch == fetch)
-            || fetch.knows.1 < self.replica.log().start;
+            || fetch.log_start() < self.replica.log().start;
         let is_queued = before.as_ref().is_some_and(|before| before.is_queued);
         let same = before.filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch);
         let parked = Parked { fetch, needs_update, is_queued, ..same.unwrap_or_else(|| Parked::new(fetch)) };
@@ -92,8 +92,10 @@ impl Hosted {
     /// Estimates the bytes of the records at some offsets, up to `limit`.
     pub(super) fn estimate(&self, offsets: Range<Offset>, limit: usize) -> usize {
         let log = self.replica.log();
-        let each = self.chunks.bytes().div_ceil((log.end.value() - log.start.value()).max(1));
-        to_usize(each.saturating_mul(offsets.end.value().saturating_sub(offsets.start.value()))).min(limit)
+        let log_records = log.end.value() - log.start.value();
+        let bytes_per_record = self.chunks.bytes().div_ceil(log_records.max(1));
+        let records = offsets.end.value().saturating_sub(offsets.start.value());
+        to_usize(bytes_per_record.saturating_mul(records)).min(limit)
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -115,7 +117,7 @@ impl Hosted {
         self.replica.mark() != self.marked || self.replica.high_watermark() != self.checkpoint
     }
 
-    /// Notes that a batch is closed. Returns the end of the log in this batch, and the high watermark if it has changed
+    /// Records that a batch is closed. Returns the end of the log in this batch, and the high watermark if it has changed
     /// and must be written, too.
     pub(super) fn close_batch(&mut self) -> (Mark, Option<Offset>) {
         let high_watermark = self.replica.high_watermark();

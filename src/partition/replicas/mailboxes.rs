@@ -25,7 +25,12 @@ const OPEN_MAX: usize = 65_536;
 const QUESTION_BIT: u64 = 1 << 63;
 
 /// An answer, with the tag and the partition of its question.
-type Tagged = (u64, PartitionId, Result<Answer, PartitionRequestError>);
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Tagged {
+    pub(super) tag: u64,
+    pub(super) partition: PartitionId,
+    pub(super) answer: Result<Answer, PartitionRequestError>,
+}
 
 /// The mailboxes of all sessions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -84,6 +89,11 @@ pub(super) struct RequestOrigin {
 }
 
 impl Mailbox {
+    /// Returns the part of its ID that is unique within this process.
+    fn number(&self) -> u64 {
+        let (_, number) = self.id;
+        number
+    }
     /// Returns whether the exchanges that wait have room for more records.
     fn has_grant(&self) -> bool {
         self.ready_bytes + self.reserved < self.polls.iter().map(|poll| poll.bytes).sum()
@@ -96,7 +106,9 @@ impl Mailbox {
             !self.ready.is_empty() && poll.batches + self.reserved == 0 && self.queued.is_empty();
         let due_soon = if self.reserved > 0 { self.open } else { self.urgent };
         let wanted = due_soon.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
-        is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
+        let is_surplus = self.polls.len() > wanted;
+        let has_timed_out = || self.polls.iter().any(|poll| poll.until <= now);
+        is_full || is_complete || is_surplus || has_timed_out()
     }
 
     fn take(&mut self, limit: usize) -> Vec<Tagged> {
@@ -104,10 +116,10 @@ impl Mailbox {
         let mut bytes = 0;
         while bytes < limit
             && answers.len() < questions_max()
-            && let Some((tag, partition, answer)) = self.ready.pop_front()
+            && let Some(tagged) = self.ready.pop_front()
         {
-            bytes += bytes_of(&answer);
-            answers.push((tag, partition, answer));
+            bytes += bytes_of(&tagged.answer);
+            answers.push(tagged);
         }
         self.ready_bytes -= bytes;
         answers
@@ -128,7 +140,7 @@ impl Mailboxes {
         let has_capacity = match self.by_session.get(&exchange.session) {
             Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
             // Sessions of consumers cannot take the room of producers.
-            None if exchange.questions.iter().any(|(_, it)| it.question.is_of_producer()) => {
+            None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
                 self.make_space(limit.saturating_mul(2))
             }
             None => self.make_space(limit),
@@ -152,7 +164,8 @@ impl Mailboxes {
         if self.by_session.len() < limit {
             return true;
         }
-        let is_empty = |it: &Mailbox| it.polls.is_empty() && it.ready.is_empty() && it.open == 0;
+        let is_empty =
+            |mailbox: &Mailbox| mailbox.polls.is_empty() && mailbox.ready.is_empty() && mailbox.open == 0;
         let idle =
             self.timers.last().filter(|(_, session)| self.by_session.get(session).is_some_and(is_empty));
         let Some((_, session)) = idle else { return false };
@@ -161,20 +174,25 @@ impl Mailboxes {
         true
     }
 
-    /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
+    /// Registers a question of an admitted exchange, and returns the ID under which it is to be answered.
     pub(super) fn open(&mut self, session: u64, tag: u64, addressed: &Addressed) -> RequestId {
         let Addressed { partition, question, .. } = addressed;
         let mailbox = self.by_session.get_mut(&session).expect("its exchange was admitted");
         let is_urgent = question.is_urgent();
         mailbox.open += 1;
-        mailbox.urgent += usize::from(is_urgent);
-        let carrier = mailbox.polls.back_mut().filter(|_| question.produce().is_some()).map(|poll| {
+        if is_urgent {
+            mailbox.urgent += 1;
+        }
+        let mut carrier = None;
+        if question.produce().is_some()
+            && let Some(poll) = mailbox.polls.back_mut()
+        {
             poll.batches += 1;
-            poll.request
-        });
+            carrier = Some(poll.request);
+        }
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        let mailbox = mailbox.id.1;
+        let mailbox = mailbox.number();
         let partition = *partition;
         let origin = RequestOrigin { session, mailbox, tag, partition, expected: 0, is_urgent, carrier };
         self.questions.insert(id, origin);
@@ -189,7 +207,7 @@ impl Mailboxes {
     /// Returns the mailbox of a question, unless it was dropped, and notes that it changes.
     fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
         let mailbox =
-            self.by_session.get_mut(&origin.session).filter(|mailbox| mailbox.id.1 == origin.mailbox)?;
+            self.by_session.get_mut(&origin.session).filter(|mailbox| mailbox.number() == origin.mailbox)?;
         self.changed.insert(origin.session);
         Some(mailbox)
     }
@@ -203,7 +221,9 @@ impl Mailboxes {
         let Some(origin) = self.questions.remove(&request) else { return Some(answer) };
         let mailbox = self.mailbox_mut(origin)?;
         mailbox.open -= 1;
-        mailbox.urgent -= usize::from(origin.is_urgent);
+        if origin.is_urgent {
+            mailbox.urgent -= 1;
+        }
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == origin.carrier) {
             poll.batches -= 1;
         }
@@ -211,14 +231,14 @@ impl Mailboxes {
         mailbox.queued.charge(origin.partition, bytes.saturating_sub(origin.expected));
         mailbox.queued.refund(origin.partition, origin.expected.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
-        mailbox.ready.push_back((origin.tag, origin.partition, answer));
+        mailbox.ready.push_back(Tagged { tag: origin.tag, partition: origin.partition, answer });
         None
     }
 
     /// Returns whether a question's mailbox was dropped.
     pub(super) fn is_orphan(&self, request: RequestId) -> bool {
         let is_gone = |origin: RequestOrigin| {
-            self.by_session.get(&origin.session).is_none_or(|mailbox| mailbox.id.1 != origin.mailbox)
+            self.by_session.get(&origin.session).is_none_or(|mailbox| mailbox.number() != origin.mailbox)
         };
         self.origin(request).is_some_and(is_gone)
     }
@@ -271,7 +291,8 @@ impl Mailboxes {
                     continue;
                 }
                 let timer = mailbox.polls.iter().map(|poll| poll.until).min().unwrap_or(now + LIFETIME);
-                self.timers.remove(&(core::mem::replace(&mut mailbox.timer, timer), session));
+                self.timers.remove(&(mailbox.timer, session));
+                mailbox.timer = timer;
                 self.timers.insert((timer, session));
             }
             self.changed.remove(&session);

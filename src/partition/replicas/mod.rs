@@ -95,7 +95,7 @@ use self::due::Due as _;
 use self::exchange::Exchanged;
 use self::hosted::{Hosted, PendingRead};
 use self::io::{Message, Output, PartitionRequestError};
-use self::mailboxes::Mailboxes;
+use self::mailboxes::{Mailboxes, Tagged};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
 use self::traffic::{Action, Traffic};
@@ -109,7 +109,7 @@ use super::replica::io::{Effect, Fetch};
 use super::replica::{Replica, View};
 use super::retention::{Keep, Retention};
 use crate::base::effort;
-use crate::base::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
+use crate::base::id::{ClusterId, NodeEpoch, NodeId, Offset, PartitionId, ReadId, RequestId, TopicId};
 use crate::base::primitives::{saturating_u32, to_u64};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
@@ -283,10 +283,8 @@ impl Replicas {
         if !view.partition.replicas.contains(&self.own) {
             return self.remove(id);
         }
-        let mut stored = self.stored.remove(&id).unwrap_or_else(|| {
-            let (start, committed) = Default::default();
-            Stored::new(id, start, committed)
-        });
+        let empty = || Stored::new(id, Offset::default(), Offset::default());
+        let mut stored = self.stored.remove(&id).unwrap_or_else(empty);
         let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
         self.last_incarnation += 1;
         let own = (self.own, session);
@@ -299,9 +297,12 @@ impl Replicas {
     fn remove(&mut self, id: PartitionId) {
         effort::spend(10);
         let stored = self.stored.remove(&id);
-        let has_tombstones = self.stored.remove(&id.tombstones()).is_some()
+        let stored_tombstones = self.stored.remove(&id.tombstones());
+        let has_tombstones = stored_tombstones.is_some()
             || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
-        self.change_tombstones(id, has_tombstones.then_some(What::Remove));
+        if has_tombstones {
+            self.change_tombstones(id, [What::Remove]);
+        }
         let Some(mut hosted) = self.hosted.remove(&id) else {
             if let Some(stored) = stored {
                 self.deleted_bytes += stored.chunks.bytes();
@@ -461,7 +462,7 @@ impl Replicas {
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
         for (until, takes_touched) in [(limit / 2, true), (limit, false), (limit, true)] {
             while count < until {
-                let bytes = if let Some(id) = takes_touched.then(|| self.next_touched()).flatten() {
+                let bytes = if takes_touched && let Some(id) = self.next_touched() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
                 } else if let Some((node, id)) = self.windows.next_admitted() {
                     self.answer_follower(node, id, true, &mut deliveries)
@@ -559,7 +560,8 @@ impl Replicas {
         let keep = Keep { retention, wall, now, retries_within, committed };
         let Some(start) = chunks.begin(&keep) else { return };
         let before = replica.log().start;
-        if replica.trim(start) > before {
+        let after = replica.trim(start);
+        if after > before {
             self.apply_effects(id);
         }
     }
@@ -575,9 +577,10 @@ impl Replicas {
         if hosted.timer == deadline {
             return;
         }
-        if let Some(before) = core::mem::replace(&mut hosted.timer, deadline) {
+        if let Some(before) = hosted.timer {
             self.timers.remove(&(before, id));
         }
+        hosted.timer = deadline;
         if let Some(at) = deadline {
             self.timers.insert((at, id));
         }
@@ -595,7 +598,7 @@ impl Replicas {
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
         let (request, mailbox, answers) = self.mailboxes.poll()?;
-        let answers = Vec::from_iter(answers.into_iter().map(|(tag, partition, answer)| {
+        let answers = Vec::from_iter(answers.into_iter().map(|Tagged { tag, partition, answer }| {
             let has_batches =
                 matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());
             let is_withheld = has_batches && !may_read(request, partition);
@@ -639,7 +642,8 @@ impl Replicas {
 
     /// Iterates over the partitions of a topic that have a replica here.
     pub(crate) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = PartitionId> {
-        let [first, last] = [0, u32::MAX].map(|number| PartitionId { topic, number });
+        let first = PartitionId { topic, number: 0 };
+        let last = PartitionId { topic, number: u32::MAX };
         self.hosted.range(first..=last).map(|(id, _)| *id)
     }
 
@@ -658,9 +662,14 @@ impl Replicas {
         for hosted in self.hosted.values() {
             hosted.assert_invariants();
         }
-        let sizes = self.hosted.values().map(|hosted| hosted.tail.size());
-        let size = sizes.fold((0, 0), |all, tail| (all.0 + tail.0, all.1 + tail.1));
-        assert_eq!(size, (self.tails.batches(), self.tails.bytes()), "the tails are counted");
+        let mut batches = 0;
+        let mut bytes = 0;
+        for hosted in self.hosted.values() {
+            let (tail_batches, tail_bytes) = hosted.tail.size();
+            batches += tail_batches;
+            bytes += tail_bytes;
+        }
+        assert_eq!((batches, bytes), (self.tails.batches(), self.tails.bytes()), "the tails are counted");
         let timers = self.hosted.iter().filter_map(|(id, hosted)| Some((hosted.timer?, *id)));
         assert_eq!(timers.collect::<BTreeSet<_>>(), self.timers, "a timer for each deadline");
         let waits = |hosted: &Hosted| hosted.consumers.len();

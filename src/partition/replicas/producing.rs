@@ -44,9 +44,12 @@ impl Replicas {
         exchange: Exchange,
         check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
     ) -> bool {
-        if self.cluster.is_none()
-            || !self.mailboxes.admit(now, self.session, self.settings.waiting_max, request, &exchange)
-        {
+        if self.cluster.is_none() {
+            return false;
+        }
+        let is_admitted =
+            self.mailboxes.admit(now, self.session, self.settings.waiting_max, request, &exchange);
+        if !is_admitted {
             return false;
         }
         for (tag, addressed) in exchange.questions {
@@ -110,7 +113,8 @@ impl Replicas {
         id: PartitionId,
         epoch: Option<LeaderEpoch>,
     ) -> Result<(), PartitionRequestError> {
-        let Some((epoch, replica)) = epoch.zip(self.replica(id)) else { return Ok(()) };
+        let Some(epoch) = epoch else { return Ok(()) };
+        let Some(replica) = self.replica(id) else { return Ok(()) };
         let current = replica.view().partition.leader_epoch;
         match epoch.cmp(&current) {
             Ordering::Less => Err(PartitionRequestError::EpochFenced { current }),
@@ -172,8 +176,7 @@ impl Replicas {
         let length = produce.records.len();
         let limit = self.settings.batch_bytes_max;
         if length > limit {
-            let in_bytes = |length| to_u64(length);
-            return Err(PartitionRequestError::TooLarge { length: in_bytes(length), limit: in_bytes(limit) });
+            return Err(PartitionRequestError::TooLarge { length: to_u64(length), limit: to_u64(limit) });
         }
         if produce.count == 0 {
             return Err(PartitionRequestError::Malformed(records::RecordsError::Count));
@@ -198,7 +201,8 @@ impl Replicas {
     /// Checks whether a batch of this many bytes would be accepted now.
     fn admits(&self, id: PartitionId, acks: Acks, bytes: usize) -> Result<(), PartitionRequestError> {
         self.check_capacity(bytes)?;
-        Ok(self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?.may_produce(acks)?)
+        let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        Ok(replica.may_produce(acks)?)
     }
 
     fn check_capacity(&self, length: usize) -> Result<(), PartitionRequestError> {

@@ -98,7 +98,12 @@ impl Replicas {
             .get_mut(&reading.partition)
             .filter(|hosted| hosted.incarnation == reading.incarnation)?;
         // The reader may have sent another request since, for which another read has begun.
-        hosted.read_slot(reading.reader)?.take_if(|read| *read == id).map(|_| reading)
+        let slot = hosted.read_slot(reading.reader)?;
+        if *slot != Some(id) {
+            return None;
+        }
+        *slot = None;
+        Some(reading)
     }
 
     /// Handles the result of a disk read.
@@ -131,7 +136,9 @@ impl Replicas {
         let PendingRead { partition, from, .. } = *self.reads.get(&id)?;
         match self.end_read(id).map(|reading| reading.reader) {
             Some(Reader::Follower(node)) => {
-                _ = self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))
+                if let Some(hosted) = self.hosted.get_mut(&partition) {
+                    hosted.parked.remove(&node);
+                }
             }
             Some(Reader::Consumer(request)) => self.fail_read(partition, request),
             None => {}

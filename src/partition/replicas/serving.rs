@@ -1,7 +1,7 @@
 //! Responses to followers.
 //!
-//! A follower that is far behind gets further pieces without waiting for its next fetch. The leader predicts that fetch from the
-//! end of the previous piece. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
+//! A follower that is far behind gets further chunks without waiting for its next fetch. The leader predicts that fetch from the
+//! end of the previous chunk. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
 //! So does a follower of a release before feature level 5. Its response is gathered from several reads if they end early, because
 //! a sync for each short read would keep it from catching up.
 
@@ -102,8 +102,8 @@ impl Replicas {
                 self.windows.forget(from, id);
                 // Deletions may move the start again within each round trip, so the records follow the restart at once.
                 let restarted = Fetch { at: hosted.replica.log().start, ..fetch };
-                if accepts_records
-                    && fetch.last_epoch.is_none()
+                let is_empty_and_behind = accepts_records && fetch.last_epoch.is_none();
+                if is_empty_and_behind
                     && accepts_pipelining(self.level, &hosted.replica, from, &fetch)
                     && !self.windows.has_queued_copies(from, id, &restarted)
                 {
@@ -123,10 +123,11 @@ impl Replicas {
     fn restart_for(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
-        let keeps_own = (fetched.fetch.at, fetched.fetch.knows.1) == (Fetch::BEYOND, start);
-        let is_needed = self.level >= TOMBSTONES && !keeps_own;
-        let deleted =
-            self.hosted.get(&partition).filter(|_| is_needed)?.producers.within(Offset::default()..start);
+        let keeps_own = fetched.fetch.at == Fetch::BEYOND && fetched.fetch.log_start() == start;
+        if self.level < TOMBSTONES || keeps_own {
+            return None;
+        }
+        let deleted = self.hosted.get(&partition)?.producers.within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));
         Some(Restart { partition, fetch: fetched.fetch, start, deleted })
     }
@@ -142,7 +143,7 @@ impl Replicas {
         sent
     }
 
-    /// Sends a follower the next piece, if there is one and the follower's window has room. Returns its bytes.
+    /// Sends a follower the next chunk, if there is one and the follower's window has room. Returns its bytes.
     pub(super) fn answer_follower(
         &mut self,
         node: NodeId,
@@ -152,7 +153,9 @@ impl Replicas {
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
         let Some(parked) = hosted.parked.get_mut(&node) else { return 0 };
-        parked.is_queued &= !is_admitted;
+        if is_admitted {
+            parked.is_queued = false;
+        }
         let fetch = parked.fetch;
         let end = hosted.replica.log().end;
         let fetched = hosted.replica.serve_again(node, fetch);
@@ -168,9 +171,8 @@ impl Replicas {
             // There are no new records. The follower learns of a higher high watermark when it repeats its fetch, or
             // with the next records. It is not sent lower values than it knows: they would only make it fetch again.
             let (committed, known_start) = fetch.knows;
-            if core::mem::take(&mut parked.needs_update)
-                && (high_watermark > committed || start > known_start)
-            {
+            let needs_update = core::mem::take(&mut parked.needs_update);
+            if needs_update && (high_watermark > committed || start > known_start) {
                 deliveries.entry(node).or_default().push(without_records(id, fetched));
             }
             return 0;
@@ -181,12 +183,12 @@ impl Replicas {
         let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(node));
         let from = parked.gathered.last().map_or(fetch.at, Batch::end);
         let remaining = chunk_bytes.saturating_sub(length(&parked.gathered));
-        if !is_admitted
-            && from == fetch.at
-            && self.windows.queue(node, id, hosted.estimate(from..end, chunk_bytes))
-        {
-            hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
-            return 0;
+        if !is_admitted && from == fetch.at {
+            let must_wait = self.windows.queue(node, id, hosted.estimate(from..end, chunk_bytes));
+            if must_wait {
+                hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
+                return 0;
+            }
         }
         match hosted.find(id, from..end, remaining) {
             RecordSource::InMemory(records) => {
@@ -225,15 +227,20 @@ impl Replicas {
         let hosted = self.hosted.get_mut(&id)?;
         let fetch = fetched.fetch;
         let mut records = hosted.parked.remove(&node)?.gathered;
-        let chunk_bytes = self.windows.chunk_bytes(node);
-        let chunk_bytes = chunk_bytes.min(self.settings.answer_bytes);
+        let chunk_bytes = self.windows.chunk_bytes(node).min(self.settings.answer_bytes);
         let fits = records.is_empty() || length(&records) + length(&read) <= chunk_bytes;
-        records.extend(read.into_iter().filter(|_| fits));
-        let last = records.last().filter(|_| records[0].first == fetch.at)?;
+        if fits {
+            records.extend(read);
+        }
+        if records.first()?.first != fetch.at {
+            return None;
+        }
+        let last = records.last()?;
         let has_more = last.end() < hosted.replica.log().end;
         let is_strict = !accepts_pipelining(self.level, &hosted.replica, node, &fetch);
         let is_short = length(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
-        if has_more && is_strict && is_short && fits {
+        let can_gather_more = has_more && is_short && fits;
+        if is_strict && can_gather_more {
             hosted.parked.insert(node, Parked { gathered: records, ..Parked::new(fetch) });
             self.touched.insert(id);
             return None;

@@ -84,11 +84,15 @@ impl Tombstones {
     fn append(&mut self, deleted: &[(ProducerId, Written)]) -> Vec<What> {
         let mut changes = Vec::new();
         for (producer, written) in deleted {
-            let gap = self.end.and_then(|end| written.first.value().checked_sub(end.value()));
-            match self.end.zip(gap.and_then(|gap| u32::try_from(gap).ok())) {
-                Some((_, 0)) => {}
-                Some((end, gap)) => changes.push(tombstone(end, gap, None)),
-                None => changes.push(What::Restart(written.first)),
+            if let Some(end) = self.end
+                && let Some(gap) = written.first.value().checked_sub(end.value())
+                && let Ok(gap) = u32::try_from(gap)
+            {
+                if gap > 0 {
+                    changes.push(tombstone(end, gap, None));
+                }
+            } else {
+                changes.push(What::Restart(written.first));
             }
             let stamp = Stamp { producer: *producer, sequence: written.sequence };
             changes.push(tombstone(written.first, written.count, Some(stamp)));
@@ -104,7 +108,8 @@ impl Tombstones {
         retries_within: Duration,
         producers: &mut Producers,
     ) -> Option<What> {
-        if core::mem::take(&mut self.is_new) {
+        if self.is_new {
+            self.is_new = false;
             // Deletions in quick succession expire together.
             let is_near = |(_, since): &mut (Offset, Instant)| now < *since;
             let since =
@@ -114,9 +119,11 @@ impl Tombstones {
         let expired = self.starts.partition_point(|(_, since)| *since + retries_within <= now);
         let (start, _) = self.starts.drain(..expired).next_back()?;
         producers.trim(start);
-        let end = self.end?;
-        self.end = Some(end).filter(|end| start < *end);
-        Some(if self.has_log() { What::Trim(start) } else { What::Remove })
+        if start < self.end? {
+            return Some(What::Trim(start));
+        }
+        self.end = None;
+        Some(What::Remove)
     }
 }
 

@@ -66,11 +66,11 @@ struct Follower {
     waiting: FairQueue<PartitionId, PartitionId>,
     /// Number of the last probe that the follower has echoed.
     echoed: u64,
-    /// Number of the last piece that was sent.
+    /// Number of the last chunk that was sent.
     last_sent: u64,
-    /// Highest number of a piece that was acknowledged.
+    /// Highest number of a chunk that was acknowledged.
     last_acknowledged: u64,
-    /// Highest number of a piece that was abandoned. The acknowledgment of a later one clears `abandoned`.
+    /// Highest number of a chunk that was abandoned. The acknowledgment of a later one clears `abandoned`.
     last_abandoned: u64,
     /// The last [`COPIES_MAX`] abandoned transfers of each partition, the oldest first.
     abandoned: SortedMap<PartitionId, VecDeque<Abandoned>>,
@@ -96,7 +96,7 @@ struct InFlight {
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Chunk {
-    /// Position among the pieces of all partitions for this follower.
+    /// Position among the chunks of all partitions for this follower.
     number: u64,
     end: Offset,
     bytes: usize,
@@ -146,10 +146,13 @@ impl Windows {
         while let Some(node) = self.open.first().copied() {
             let has_capacity =
                 self.followers.get(&node).is_some_and(|follower| self.free_space(follower) > 0);
-            match self.followers.get_mut(&node).filter(|_| has_capacity).and_then(|it| it.waiting.pop()) {
-                Some(partition) => return Some((node, partition)),
-                None => self.open.remove(&node),
-            };
+            if has_capacity
+                && let Some(follower) = self.followers.get_mut(&node)
+                && let Some(partition) = follower.waiting.pop()
+            {
+                return Some((node, partition));
+            }
+            self.open.remove(&node);
         }
         None
     }
@@ -168,7 +171,9 @@ impl Windows {
     pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
         let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
         follower.bytes -= bytes;
-        self.open.extend((!follower.waiting.is_empty()).then_some(node));
+        if !follower.waiting.is_empty() {
+            self.open.insert(node);
+        }
     }
 
     /// Counts a response to `fetch` with the records up to `end`.
@@ -185,7 +190,7 @@ impl Windows {
         follower.last_sent += 1;
         sent.chunks.push_back(Chunk { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
         follower.bytes += bytes;
-        // A single batch can exceed a piece.
+        // A single batch can exceed a chunk.
         follower.waiting.charge(partition, bytes.saturating_sub(follower.window.piece()));
     }
 
@@ -228,11 +233,12 @@ impl Windows {
     pub(super) fn has_queued_copies(&self, node: NodeId, partition: PartitionId, fetch: &Fetch) -> bool {
         let Some(follower) = self.followers.get(&node) else { return false };
         let is_queued_copy = |earlier: &&Abandoned| {
-            earlier.fetch.session == fetch.session
-                && earlier.fetch.leader_epoch < fetch.leader_epoch
-                && earlier.last.end > fetch.at
-                && earlier.last.number > follower.last_acknowledged
-                && earlier.last.probe > follower.echoed
+            let is_earlier_epoch =
+                earlier.fetch.session == fetch.session && earlier.fetch.leader_epoch < fetch.leader_epoch;
+            let has_same_records = earlier.last.end > fetch.at;
+            let may_be_on_link =
+                earlier.last.number > follower.last_acknowledged && earlier.last.probe > follower.echoed;
+            is_earlier_epoch && has_same_records && may_be_on_link
         };
         follower.abandoned.get(&partition).into_iter().flatten().filter(is_queued_copy).count() >= COPIES_MAX
     }
@@ -284,10 +290,10 @@ impl Windows {
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
     pub(super) fn keep_only(&mut self, followers: &[NodeId], partition: PartitionId) {
-        let is_gone = |(node, follower): (&NodeId, &Follower)| {
-            (!followers.contains(node) && follower.in_flight.contains_key(&partition)).then_some(*node)
+        let is_removed = |(node, follower): &(&NodeId, &Follower)| {
+            !followers.contains(node) && follower.in_flight.contains_key(&partition)
         };
-        let removed: Vec<NodeId> = self.followers.iter().filter_map(is_gone).collect();
+        let removed: Vec<NodeId> = self.followers.iter().filter(is_removed).map(|(node, _)| *node).collect();
         for node in removed {
             self.forget(node, partition);
         }

@@ -13,6 +13,7 @@ use crate::partition::replica::Mark;
 /// The end offsets of the logs in a write batch that was submitted to the disk.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct Marks {
+    /// Each partition, with the incarnation and the mark of its replica.
     marks: Vec<(PartitionId, u64, Mark)>,
     bytes: usize,
     /// The bytes that the process had accepted when the batch was closed.
@@ -28,7 +29,7 @@ impl Marks {
 }
 
 impl Replicas {
-    /// Notes whether the disk is full. A full disk takes no records.
+    /// Sets whether the disk is full. A full disk takes no records.
     pub(crate) fn note_disk(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
         if !is_full {
@@ -115,7 +116,8 @@ impl Replicas {
         while self.tails.memory() > self.settings.tail_bytes {
             let first = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
             let Hosted { tail, replica, .. } = first.expect("a tail is cleared with its replica");
-            if !tail.evict_first(&mut self.tails, replica.log().durable) {
+            let is_evicted = tail.evict_first(&mut self.tails, replica.log().durable);
+            if !is_evicted {
                 return;
             }
         }

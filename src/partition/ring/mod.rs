@@ -209,7 +209,8 @@ impl HashRing {
         let mut added_points = 0;
         let mut new = BTreeSet::new();
         for node in &nodes {
-            if self.numbers.contains_key(&node.id) || !new.insert(&node.id) {
+            let is_repeated = !new.insert(&node.id);
+            if is_repeated || self.numbers.contains_key(&node.id) {
                 return Err(RingError::Known(node.id.clone()));
             }
             added_points += self.points_of(node)?;
@@ -364,11 +365,10 @@ impl HashRing {
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for number in order {
             let start = self.next(hash::place(keys[number]));
-            let way = (0..self.ring.len()).map(|step| self.ring[(start + step) % self.ring.len()].1);
-            let owner = way
-                .into_iter()
-                .find(|owner| capacities[to_usize(*owner)] > 0)
-                .expect("there is room for all");
+            let (before, after) = self.ring.split_at(start);
+            let mut clockwise = after.iter().chain(before).map(|(_, owner)| *owner);
+            let owner =
+                clockwise.find(|owner| capacities[to_usize(*owner)] > 0).expect("there is room for all");
             capacities[to_usize(owner)] -= 1;
             owners[number] = owner;
         }
@@ -407,8 +407,8 @@ impl HashRing {
             at += 1;
         }
         // Points with the same upper half are rare; compare their full positions.
-        while self.compact_ring.get(at).is_some_and(|(point, _)| *point == upper)
-            && self.ring[at].0 < position
+        let is_before = |(point, _): (u64, u32)| point < position;
+        while self.compact_ring.get(at).is_some_and(|(point, _)| *point == upper) && is_before(self.ring[at])
         {
             at += 1;
         }
@@ -443,7 +443,9 @@ impl HashRing {
     fn merge(&mut self, mut new: Vec<(u64, u32)>) {
         let nodes = &self.nodes;
         let id = |number: u32| nodes[to_usize(number)].as_ref().map(|node| node.id.as_str());
-        let order = |a: &(u64, u32), b: &(u64, u32)| a.0.cmp(&b.0).then_with(|| id(a.1).cmp(&id(b.1)));
+        let order = |(position, node): &(u64, u32), (other_position, other_node): &(u64, u32)| {
+            position.cmp(other_position).then_with(|| id(*node).cmp(&id(*other_node)))
+        };
         new.sort_unstable_by(order);
         let mut merged = Vec::with_capacity(self.ring.len() + new.len());
         let mut rest = &self.ring[..];
@@ -466,7 +468,9 @@ impl HashRing {
         for (number, node) in self.nodes.iter().enumerate() {
             let name = node.as_ref().and_then(|node| node.rack.as_deref());
             let rack = name.map_or(number, |name| *named.entry(name).or_insert(number));
-            self.rack_count += usize::from(node.is_some() && rack == number);
+            if node.is_some() && rack == number {
+                self.rack_count += 1;
+            }
             self.racks.push(rack);
         }
     }

@@ -44,7 +44,7 @@ fn command(world: &World, random: &mut Random) -> Command {
         (0, _) => Command::RegisterNode(Registration {
             known,
             token: Token::new(random.below(2)),
-            ended: known.filter(|_| random.below(2) == 0),
+            ended: if known.is_some() && random.below(2) == 0 { known } else { None },
             is_durable: random.below(3) == 0,
             ..registration(node.value(), random.below(4))
         }),

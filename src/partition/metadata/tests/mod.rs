@@ -221,7 +221,7 @@ fn unclean_restart_revokes_eligibility() {
         }
         assert_eq!(world.looks(), (None, vec![], vec![2, 3]), "1 was out when enough were in sync");
         let known = Some(world.epoch(3));
-        let ended = known.filter(|_| ends);
+        let ended = if ends { known } else { None };
         // What the new session promises says nothing of the one before. Another disk counts its starts anew.
         let token = Token::new(u64::from(other_disk));
         let boot = BootId::new(if other_disk { 1 } else { 2 });
