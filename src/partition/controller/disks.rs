@@ -79,7 +79,7 @@ pub(super) struct Disks {
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
     /// Pairs of a source and a target between which a copy has failed.
-    backoffs: SortedMap<(NodeId, NodeId), Pause>,
+    backoffs: SortedMap<(NodeId, NodeId), CopyBackoff>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -89,14 +89,14 @@ struct SourceLog {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Pause {
+struct CopyBackoff {
     until: Instant,
     /// Last change of the target's record. The next one, such as a restart, ends the backoff.
     changed: Option<LogIndex>,
     retry: Retry,
 }
 
-/// Whether copies start during a [`Pause`].
+/// Whether copies start during a [`CopyBackoff`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum Retry {
     /// The target was full, so they may as soon as it has free space.
@@ -285,7 +285,7 @@ impl Disks {
             self.backoffs.get(&(source, target)).is_none_or(|backoff| backoff.retry == Retry::Allowed);
         let retry = if is_first && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
         self.backoffs
-            .insert((source, target), Pause { until, changed: last_change(target, metadata), retry });
+            .insert((source, target), CopyBackoff { until, changed: last_change(target, metadata), retry });
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
