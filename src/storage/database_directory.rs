@@ -89,7 +89,10 @@ impl<F: Folder> Directory for FolderDirectory<F> {
         self.with_path_in_error(name, |folder| {
             // Unlike opening the file, this fails if the directory is missing.
             let exists = folder.list()?.iter().any(|found| found == name);
-            exists.then(|| folder.open(name)?.length()).transpose()
+            if !exists {
+                return Ok(None);
+            }
+            Ok(Some(folder.open(name)?.length()?))
         })
     }
 

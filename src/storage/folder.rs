@@ -101,9 +101,15 @@ pub trait Bytes: Send + 'static {
 
 /// Checks whether the disk reports that it has lost a part of a file, for example in a bad sector.
 ///
-/// Reading the part again does not help. File systems report EIO, and some of them ENODATA, EBADMSG, EILSEQ or EUCLEAN.
+/// Reading the part again does not help. Most file systems report `EIO`.
 pub(super) fn is_lost(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(5 | 61 | 74 | 84 | 117))
+    // The numbers are those of Linux.
+    const EIO: i32 = 5;
+    const ENODATA: i32 = 61;
+    const EBADMSG: i32 = 74;
+    const EILSEQ: i32 = 84;
+    const EUCLEAN: i32 = 117;
+    matches!(error.raw_os_error(), Some(EIO | ENODATA | EBADMSG | EILSEQ | EUCLEAN))
 }
 
 /// Converts an error of a directory.
@@ -267,7 +273,8 @@ impl SystemFolder {
         loop {
             match open() {
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
-                    if !core::mem::replace(&mut has_warned, true) {
+                    if !has_warned {
+                        has_warned = true;
                         let place = self.place();
                         tracing::warn!(
                             "{place} waits for a free file descriptor: {error}; raise the limit (`ulimit -n`)"
@@ -300,6 +307,17 @@ fn check_lock(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), S
         }
         Err(fs::TryLockError::Error(error)) => Err(cannot_open(path, &error)),
     }
+}
+
+/// Syncs a directory if it is on this device. Returns whether it is.
+#[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+fn sync_if_on_device(path: &Path, device: u64) -> io::Result<bool> {
+    let directory = fs::File::open(path)?;
+    if directory.metadata()?.dev() != device {
+        return Ok(false);
+    }
+    directory.sync_all()?;
+    Ok(true)
 }
 
 /// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
@@ -348,13 +366,9 @@ impl Folder for SystemFolder {
         let path = self.path.canonicalize()?;
         let device = path.metadata()?.dev();
         for ancestor in path.ancestors().skip(1) {
-            // At the boundary of another file system, there are no more directories that were created with this one.
-            let synced = fs::File::open(ancestor).and_then(|folder| {
-                let is_same = folder.metadata()?.dev() == device;
-                if is_same { folder.sync_all().map(|()| true) } else { Ok(false) }
-            });
-            match synced {
+            match sync_if_on_device(ancestor, device) {
                 Ok(true) => {}
+                // At the boundary of another file system, there are no more directories that were created with this one.
                 Ok(false) => break,
                 Err(error) if needs_no_sync(&error) => break,
                 Err(error) => return Err(error),

@@ -93,9 +93,7 @@ pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
 
 fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     let names = folder.list()?;
-    let numbers =
-        names.iter().filter_map(|name| name.strip_prefix("damaged.")?.split('.').next()?.parse().ok());
-    let mut number = numbers.max().unwrap_or(0_u64);
+    let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
     let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
     if interrupted_number(folder) != Some(number) || names.iter().any(would_overwrite) {
@@ -108,6 +106,11 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     folder.sync()?;
     folder.rename(IN_PROGRESS_MARKER, DONE_MARKER)?;
     folder.sync()
+}
+
+/// Returns the `<n>` of a file named `damaged.<n>.<name>`.
+fn quarantine_number(name: &str) -> Option<u64> {
+    name.strip_prefix("damaged.")?.split('.').next()?.parse().ok()
 }
 
 /// Makes the marker of the quarantine with this number durable.

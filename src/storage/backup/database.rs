@@ -32,15 +32,27 @@ pub(super) fn open(
     durable: &Durable,
     machine: Option<&mut dyn StateMachine>,
 ) -> Result<Option<DatabaseHandle>, BackupError> {
-    let found = machine.and_then(|machine| Some((machine.stored()?.handle().clone(), machine)));
-    let Some((database, machine)) = found else {
-        return if durable.refers_to_database() { Err(BackupError::NeedsDatabase) } else { Ok(None) };
-    };
+    if let Some(machine) = machine
+        && let Some(stored) = machine.stored()
+    {
+        let database = stored.handle().clone();
+        restore_and_check(durable, machine, &database)?;
+        return Ok(Some(database));
+    }
+    if durable.refers_to_database() { Err(BackupError::NeedsDatabase) } else { Ok(None) }
+}
+
+/// Restores the node's snapshot, and checks that the node could continue alone with the database.
+fn restore_and_check(
+    durable: &Durable,
+    machine: &mut dyn StateMachine,
+    database: &DatabaseHandle,
+) -> Result<(), BackupError> {
     database.check_directory()?;
     let last = durable.restore_snapshot(machine)?;
     match database.gap_of_survivor(last).map_err(DatabaseError::from)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
-        None => Ok(Some(database)),
+        None => Ok(()),
     }
 }
 

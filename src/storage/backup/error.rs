@@ -91,11 +91,12 @@ pub enum OnGap {
 impl OnGap {
     /// Adds a gap to the list, or fails with it.
     pub(crate) fn record(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
-        let is_adjacent = |last: &&mut Gap| (last.partition, last.end) == (gap.partition, gap.first);
-        match (self, gaps.last_mut().filter(|_| gap.end.is_some()).filter(is_adjacent)) {
-            (OnGap::Fail, _) => return Err(BackupError::Gap(gap)),
-            (OnGap::Continue, Some(last)) => last.end = gap.end,
-            (OnGap::Continue, None) => gaps.push(gap),
+        match self {
+            OnGap::Fail => return Err(BackupError::Gap(gap)),
+            OnGap::Continue => match gaps.last_mut() {
+                Some(last) if gap.end.is_some() && last.is_followed_by(&gap) => last.end = gap.end,
+                Some(_) | None => gaps.push(gap),
+            },
         }
         Ok(())
     }
@@ -118,6 +119,10 @@ pub struct Gap {
 }
 
 impl Gap {
+    fn is_followed_by(&self, next: &Gap) -> bool {
+        self.partition == next.partition && self.end == next.first
+    }
+
     pub(crate) fn damaged(metadata: &Metadata, partition: PartitionId, offsets: Range<Offset>) -> Gap {
         let gap = Gap::to_end(metadata, partition, Some(offsets.start), "they are damaged".to_owned());
         Gap { end: Some(offsets.end), ..gap }

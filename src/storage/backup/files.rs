@@ -12,6 +12,7 @@
 //! A backup can therefore be restored directly into any directory, including a mount point, a symbolic link, or a new
 //! volume with its `lost+found`.
 
+use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
@@ -42,13 +43,16 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
 
 /// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
 pub(crate) fn place_of(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
-    let named = path.file_name().and_then(|name| Some((path.parent()?, name.to_str()?)));
-    let (folder, name) = named.ok_or(io::Error::from(io::ErrorKind::InvalidFilename))?;
+    let invalid = || io::Error::from(io::ErrorKind::InvalidFilename);
+    let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid)?;
+    let directory = path.parent().ok_or_else(invalid)?;
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
-    let folder = SystemFolder::of_others(folder).lock_file(&temporary_name(name))?;
-    Ok((folder.ok_or_else(|| BackupError::InProgress(path.display().to_string()))?, name))
+    let Some(folder) = SystemFolder::of_others(directory).lock_file(&temporary_name(name))? else {
+        return Err(BackupError::InProgress(path.display().to_string()));
+    };
+    Ok((folder, name))
 }
 
 /// Writes a backup of `storage` to a new file in `folder`. The file gets its final name only when it is durable.

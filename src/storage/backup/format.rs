@@ -48,7 +48,12 @@ pub(crate) struct Format {
 
 impl Format {
     fn number(self) -> u32 {
-        BACKUP_FORMAT + u32::from(self.has_database) + 2 * u32::from(self.is_interleaved)
+        match self {
+            Format { is_interleaved: false, has_database: false } => BACKUP_FORMAT,
+            Format { is_interleaved: false, has_database: true } => 2,
+            Format { is_interleaved: true, has_database: false } => 3,
+            Format { is_interleaved: true, has_database: true } => 4,
+        }
     }
 
     /// Returns the value with which the checksums begin, so that they cover the format.
@@ -158,13 +163,13 @@ pub(super) struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     pub(super) fn begin(mut input: R) -> Result<Reader<R>, BackupError> {
-        let mut prefix = [0; MAGIC.len() + 4];
+        let mut prefix = [0; MAGIC.len() + size_of::<u32>()];
         input.read_exact(&mut prefix).map_err(|_| BackupError::NoBackup)?;
-        let (magic, format) = prefix.split_at(MAGIC.len());
+        let (magic, number) = prefix.split_last_chunk().expect("the prefix ends with the number");
         if magic != MAGIC {
             return Err(BackupError::NoBackup);
         }
-        let found = format.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte));
+        let found = u32::from_le_bytes(*number);
         let format = Format { has_database: found.is_multiple_of(2), is_interleaved: found > 2 };
         if format.number() != found {
             return Err(BackupError::Format { found });

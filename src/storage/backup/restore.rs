@@ -170,7 +170,9 @@ impl<R: Read> Backup<R> {
         }
         let Some(rules) = &self.unchecked_rules else { return Ok(()) };
         let cluster_state = self.durable().cluster_state()?;
-        cluster_state.rules().map_or(Ok(()), |active| rules.check(active)).map_err(unloadable)?;
+        if let Some(active) = cluster_state.rules() {
+            rules.check(active).map_err(unloadable)?;
+        }
         // A wrapper can add the database in a later version.
         if !has_database && cluster_state.version() >= *rules.versions().end() {
             return Err(unloadable(RestoreError(IN_MEMORY.to_owned())));
@@ -208,14 +210,19 @@ impl<R: Read> Backup<R> {
     }
 
     fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
-        let recovery = self.durable().survive_from(
+        let mut recovery = self.durable().survive_from(
             self.head.owner.node,
             self.owner.node,
             self.wall,
             (Origin::Restore, self.new_id),
         )?;
-        let recovery = self.imported.iter().fold(recovery, ForcedRecovery::with_import);
-        Ok(copies.iter().fold(recovery, ForcedRecovery::with_copies))
+        if let Some(imported) = &self.imported {
+            recovery = recovery.with_import(imported);
+        }
+        if let Some(copies) = &copies {
+            recovery = recovery.with_copies(copies);
+        }
+        Ok(recovery)
     }
 
     fn durable(&self) -> Durable {
@@ -223,11 +230,11 @@ impl<R: Read> Backup<R> {
         Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
     }
 
-    /// Returns the standing of the restored node. With another disk token, the node's replicas would count as lost.
+    /// Returns the formation state of the restored node. With another disk token, the node's replicas would count as lost.
     fn formation_state(&self) -> Result<FormationState, StartError> {
-        let Some(cluster) = self.head.standing.cluster().filter(|_| self.owner != self.head.owner).cloned()
-        else {
-            return Ok(self.head.standing.clone());
+        let cluster = match self.head.standing.cluster() {
+            Some(cluster) if self.owner != self.head.owner => cluster.clone(),
+            Some(_) | None => return Ok(self.head.standing.clone()),
         };
         let token = self.durable().metadata()?.node(self.owner.node).map(|record| record.token);
         Ok(FormationState::Joined { cluster, token: token.unwrap_or_default() })
@@ -245,7 +252,9 @@ impl<R: Read> Backup<R> {
         self.check_database()?;
         storage.recover()?;
         let database = self.database.clone();
-        if let Some(database) = database.as_ref().filter(|_| !self.reader.format.has_database) {
+        if !self.reader.format.has_database
+            && let Some(database) = &database
+        {
             database.reset()?;
         }
         let mut restorer = database.map(|database| database.restorer());
@@ -273,7 +282,7 @@ impl<R: Read> Backup<R> {
         mut write: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
         mut import: impl FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
-        let metadata = self.is_of_cluster.then(|| self.durable().metadata()).transpose()?;
+        let metadata = if self.is_of_cluster { Some(self.durable().metadata()?) } else { None };
         let mut logs = RestoredLogs::default();
         let mut copies = None;
         loop {

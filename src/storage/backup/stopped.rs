@@ -110,9 +110,11 @@ fn write_logs(
     })?;
     result?;
     for (partition, log) in logs.iter() {
-        let restart = (!started.contains(&partition)).then_some(What::Restart(log.start()));
-        let extent = [What::Trim(log.start()), What::Committed(log.high_watermark())];
-        restart.into_iter().chain(extent).try_for_each(|what| writer.change(Change { partition, what }))?;
+        if !started.contains(&partition) {
+            writer.change(Change { partition, what: What::Restart(log.start()) })?;
+        }
+        writer.change(Change { partition, what: What::Trim(log.start()) })?;
+        writer.change(Change { partition, what: What::Committed(log.high_watermark()) })?;
     }
     Ok(gaps)
 }

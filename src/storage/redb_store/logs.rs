@@ -1,6 +1,7 @@
 //! Partition logs in redb: one table of extents, and one of batches.
 
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinition, WriteTransaction};
+use serde::{Deserialize, Serialize};
 
 use super::{RedbStorage, damaged, encode_record};
 use crate::base::id::{Offset, PartitionId, TopicId};
@@ -14,8 +15,13 @@ use crate::storage::StorageError;
 type LogKey = (u64, u32);
 /// Topic and number of a partition, and the first offset of a batch.
 type BatchKey = (u64, u32, u64);
-/// Start, end and high watermark of a log.
-type Extent = (Offset, Offset, Offset);
+/// The offsets that a log has.
+#[derive(Clone, Copy, Default, Deserialize, Serialize)]
+struct Extent {
+    start: Offset,
+    end: Offset,
+    high_watermark: Offset,
+}
 
 const LOGS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
 const BATCHES: TableDefinition<'_, BatchKey, &[u8]> = TableDefinition::new("partition batches");
@@ -35,7 +41,7 @@ impl RedbStorage {
         let mut logs = Logs::default();
         for record in extents.iter().map_err(|error| self.storage_error(error))? {
             let (key, value) = record.map_err(|error| self.storage_error(error))?;
-            let (start, end, high_watermark) = self.decode_extent(key.value(), value.value())?;
+            let Extent { start, end, high_watermark } = self.decode_extent(key.value(), value.value())?;
             logs.begin(partition(key.value()), start, end, high_watermark);
         }
         for record in batches.iter().map_err(|error| self.storage_error(error))? {
@@ -78,7 +84,7 @@ impl RedbStorage {
         let (topic, number) = key(change.partition);
         let found = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
         let found = found.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
-        let (mut start, mut end, mut high_watermark) = found.unwrap_or_default();
+        let Extent { mut start, mut end, mut high_watermark } = found.unwrap_or_default();
         match &change.what {
             What::Append(batch) => {
                 self.put_batch(batches, (topic, number), batch)?;
@@ -112,7 +118,7 @@ impl RedbStorage {
         if found.is_none() && !matches!(change.what, What::Append(_) | What::Restart(_)) {
             return Ok(());
         }
-        let record = encode_record(&checksum_key(topic, number, 0), &(start, end, high_watermark));
+        let record = encode_record(&checksum_key(topic, number, 0), &Extent { start, end, high_watermark });
         extents.insert((topic, number), record.as_slice()).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
@@ -189,10 +195,10 @@ impl RedbStorage {
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
-        let log = key(read.partition);
-        let before = self.last_batch(&batches, log, read.from.value().saturating_add(1))?;
+        let (topic, number) = key(read.partition);
+        let before = self.last_batch(&batches, (topic, number), read.from.value().saturating_add(1))?;
         let first = before.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
-        let range = (log.0, log.1, first.value())..=(log.0, log.1, u64::MAX);
+        let range = (topic, number, first.value())..=(topic, number, u64::MAX);
         let mut found: Vec<Batch> = Vec::new();
         let mut remaining_bytes = read.bytes;
         for record in batches.range(range).map_err(|error| self.storage_error(error))? {
@@ -260,8 +266,7 @@ impl RedbStorage {
         let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
         let extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
         let extent = extent.ok_or_else(|| damaged(&self.place, &name((topic, number)), "it is missing"))?;
-        let (_, end, _) = self.decode_extent((topic, number), extent.value())?;
-        Ok(end)
+        Ok(self.decode_extent((topic, number), extent.value())?.end)
     }
 
     fn decode_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {

@@ -48,7 +48,7 @@ const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-const SNAPSHOTS: TableDefinition<'_, (u64, u64, u64), &[u8]> = TableDefinition::new("snapshots");
+const SNAPSHOTS: TableDefinition<'_, PartKey, &[u8]> = TableDefinition::new("snapshots");
 /// Size of one part of a snapshot's state, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
@@ -69,10 +69,12 @@ impl SnapshotRecord {
     }
 }
 
-type SnapshotTable<'a> = redb::Table<'a, (u64, u64, u64), &'static [u8]>;
+/// Index and term of a snapshot, and the number of one of its parts.
+type PartKey = (u64, u64, u64);
+type SnapshotTable<'a> = redb::Table<'a, PartKey, &'static [u8]>;
 
 /// Returns the range of keys of all parts of a snapshot.
-fn parts_of(at: Position) -> core::ops::RangeInclusive<(u64, u64, u64)> {
+fn parts_of(at: Position) -> core::ops::RangeInclusive<PartKey> {
     let index = at.index.value();
     let term = at.term.value();
     (index, term, 0)..=(index, term, u64::MAX)
@@ -294,7 +296,8 @@ impl RedbStorage {
     fn write_meta(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
         let WriteBatch { boot, standing, hard_state, snapshot, compact, .. } = batch;
         let has_snapshot = snapshot.is_some() || compact.is_some();
-        if boot.is_none() && standing.is_none() && hard_state.is_none() && !has_snapshot {
+        let has_state = boot.is_some() || standing.is_some() || hard_state.is_some();
+        if !has_state && !has_snapshot {
             return Ok(());
         }
         let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
@@ -362,7 +365,10 @@ impl RedbStorage {
     /// Writes the state of a snapshot in parts. An empty state is one empty part.
     fn put_parts(&self, snapshots: &mut SnapshotTable<'_>, snapshot: &Snapshot) -> Result<(), StorageError> {
         let at = snapshot.at;
-        let parts = snapshot.state.chunks(PART_BYTES).chain(snapshot.state.is_empty().then_some(&[][..]));
+        let mut parts: Vec<&[u8]> = snapshot.state.chunks(PART_BYTES).collect();
+        if parts.is_empty() {
+            parts.push(&[]);
+        }
         for (number, part) in (0..).zip(parts) {
             let key = (at.index.value(), at.term.value(), number);
             snapshots.insert(key, part).map_err(|error| self.storage_error(error))?;
@@ -377,11 +383,9 @@ impl RedbStorage {
             let current = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|current| current.at);
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
-            let is_current = |key: (u64, u64, u64)| {
-                current.is_some_and(|at| (at.index.value(), at.term.value()) == (key.0, key.1))
-            };
+            let is_current = |key: PartKey| current.is_some_and(|at| parts_of(at).contains(&key));
             snapshots
-                .retain_in::<(u64, u64, u64), _>(.., |key, _| is_current(key))
+                .retain_in::<PartKey, _>(.., |key, _| is_current(key))
                 .map_err(|error| self.storage_error(error))?;
             if current != Some(snapshot.at) {
                 self.put_parts(&mut snapshots, snapshot)?;

@@ -134,9 +134,8 @@ impl LogCopy {
             }
         };
         batches.retain(|batch| batch.first < remaining.end);
-        let (Some(first), Some(last)) = (batches.first().map(|batch| batch.first), batches.last()) else {
-            return Err(CopyError::OtherRecords);
-        };
+        let first = batches.first().ok_or(CopyError::OtherRecords)?.first;
+        let last = batches.last().ok_or(CopyError::OtherRecords)?;
         if first < remaining.start && self.last_epoch.is_some() {
             self.last_epoch = None;
             self.verified_epoch = None;
@@ -148,10 +147,16 @@ impl LogCopy {
         self.time = self.time.max(last.time);
         // The first batch of a log may be partly trimmed.
         let is_trimmed = first < remaining.start;
-        let appends = batches.into_iter().map(What::Append);
-        let extent =
-            is_trimmed.then_some(What::Trim(remaining.start)).into_iter().chain([What::Committed(end)]);
-        Ok(is_trimmed.then_some(What::Restart(first)).into_iter().chain(appends).chain(extent).collect())
+        let mut changes = Vec::with_capacity(batches.len() + 3);
+        if is_trimmed {
+            changes.push(What::Restart(first));
+        }
+        changes.extend(batches.into_iter().map(What::Append));
+        if is_trimmed {
+            changes.push(What::Trim(remaining.start));
+        }
+        changes.push(What::Committed(end));
+        Ok(changes)
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
@@ -161,23 +166,33 @@ impl LogCopy {
             None => client.start().await?..UNBOUNDED,
         };
         let until = self.remaining.as_ref().map_or(log.end, |remaining| remaining.end.min(log.end));
-        let mut next =
-            self.next().filter(|next| log.start < *next && *next <= log.end && self.last_epoch.is_some());
-        if let Some(end) = next {
-            let is_last = |batch: &Batch| (batch.end(), Some(batch.epoch)) == (end, self.last_epoch);
-            let outcome = client.read(Offset::new(end.value() - 1), 1).await?;
-            next = next.filter(
-                |_| matches!(outcome, ReadOutcome::Batches(batches) if batches.first().is_some_and(is_last)),
-            );
-        }
-        self.remaining = Some(next.unwrap_or(log.start)..until);
+        let resume_at = self.resume_offset(client, &log).await?;
+        self.remaining = Some(resume_at.unwrap_or(log.start)..until);
         self.verified_epoch = Some(client.replicas.epoch);
-        if next.is_some() {
+        if resume_at.is_some() {
             return Ok(Vec::new());
         }
         self.last_epoch = None;
         self.lost = Vec::new();
         Ok(vec![What::Restart(log.start)])
+    }
+
+    /// Returns the offset after the last copied batch, if the leader's `log` still has that batch.
+    async fn resume_offset(
+        &self,
+        client: &ReplicaClient<'_>,
+        log: &Range<Offset>,
+    ) -> Result<Option<Offset>, CopyError> {
+        let Some(next) = self.next() else { return Ok(None) };
+        let Some(last_epoch) = self.last_epoch else { return Ok(None) };
+        if next <= log.start || log.end < next {
+            return Ok(None);
+        }
+        let ReadOutcome::Batches(batches) = client.read(Offset::new(next.value() - 1), 1).await? else {
+            return Ok(None);
+        };
+        let is_same = batches.first().is_some_and(|batch| batch.end() == next && batch.epoch == last_epoch);
+        Ok(is_same.then_some(next))
     }
 
     /// Searches for the end of the damaged records at the start of `remaining`. Returns the batch that stands for them.
@@ -250,7 +265,10 @@ impl ReplicaClient<'_> {
                 Err(error) => failure = Some(error),
             }
         }
-        failure.map_or(Ok(outcome), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(outcome),
+        }
     }
 
     async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
@@ -259,8 +277,8 @@ impl ReplicaClient<'_> {
         match self.request(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
-                batches
-                    .truncate(batches.iter().take_while(|batch| records::is_sound(&batch.records)).count());
+                let intact = batches.iter().take_while(|batch| records::is_sound(&batch.records)).count();
+                batches.truncate(intact);
                 Ok(if batches.is_empty() { ReadOutcome::Damaged } else { ReadOutcome::Batches(batches) })
             }
             Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),

@@ -23,8 +23,10 @@ use crate::storage::backup::{BackupError, Gap, OnGap};
 const READS_MAX: usize = 8;
 /// Bytes that one read of every partition may span. A node must cache the positions of their batches.
 const ROUND_BYTES: u32 = 8 * 1024 * 1024;
-/// Minimum and maximum size of a read, in bytes.
-const READ_BYTES: (u32, u32) = (32 * 1024, 1024 * 1024);
+/// Minimum size of a read, in bytes.
+const READ_BYTES_MIN: u32 = 32 * 1024;
+/// Maximum size of a read, in bytes.
+const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Minimum time between two fetches of the metadata.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,13 +38,21 @@ pub(super) struct Copied {
     pub(super) gaps: Vec<Gap>,
 }
 
+/// The order in which copies continue. The lowest comes first.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Priority {
+    last_batch_time: WallSeconds,
+    steps: u64,
+    partition: PartitionId,
+}
+
 struct RecordCopier<'a> {
     client: &'a dyn Copier,
     on_gap: OnGap,
     metadata: Metadata,
     read_bytes: u32,
-    /// Copies that can continue, by the time of their last batch and their number of reads.
-    ready: SortedMap<(WallSeconds, u64, PartitionId), LogCopy>,
+    /// Copies that can continue.
+    ready: SortedMap<Priority, LogCopy>,
     running: Vec<Pending<'a, io::Result<Stepped>>>,
     /// Copies that wait for newer metadata.
     stalled: Vec<LogCopy>,
@@ -62,10 +72,18 @@ pub(super) async fn copy(
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
     let all: Vec<PartitionId> =
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
-    let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES.0, READ_BYTES.1);
-    let (ready, running, stalled, deleted, gaps) = Default::default();
-    let mut copier =
-        RecordCopier { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
+    let read_bytes = (ROUND_BYTES / saturating_u32(all.len().max(1))).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let mut copier = RecordCopier {
+        client,
+        on_gap,
+        metadata,
+        read_bytes,
+        ready: SortedMap::new(),
+        running: Vec::new(),
+        stalled: Vec::new(),
+        deleted: BTreeSet::new(),
+        gaps: Vec::new(),
+    };
     for partition in all.iter() {
         copier.queue(LogCopy::new(*partition));
     }
@@ -75,9 +93,9 @@ pub(super) async fn copy(
     gaps.retain(|gap| topics.contains(&gap.partition.topic));
     let (kept, removed): (Vec<PartitionId>, Vec<PartitionId>) =
         all.into_iter().partition(|id| topics.contains(&id.topic));
-    removed
-        .into_iter()
-        .try_for_each(|partition| output.writer.change(Change { partition, what: What::Remove }))?;
+    for partition in removed {
+        output.writer.change(Change { partition, what: What::Remove })?;
+    }
     let partitions = kept.len() - gaps.iter().filter(|gap| gap.first.is_none()).count();
     Ok(Copied { topics, partitions, gaps })
 }
@@ -93,7 +111,8 @@ impl RecordCopier<'_> {
             }
             if !self.stalled.is_empty() && (self.running.is_empty() || next_refresh_at <= self.client.now()) {
                 self.client.sleep(next_refresh_at.saturating_since(self.client.now())).await;
-                self.metadata = self.client.metadata().await?.1;
+                let (_, metadata) = self.client.metadata().await?;
+                self.metadata = metadata;
                 next_refresh_at = self.client.now() + REFRESH_INTERVAL;
                 for copy in core::mem::take(&mut self.stalled) {
                     self.queue(copy);
@@ -107,9 +126,9 @@ impl RecordCopier<'_> {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
                     self.on_progress(copy)?;
-                    changes
-                        .into_iter()
-                        .try_for_each(|what| output.writer.change(Change { partition, what }))?;
+                    for what in changes {
+                        output.writer.change(Change { partition, what })?;
+                    }
                     output.flush().await?;
                 }
                 (copy, Err(error)) => self.stall(copy, &error)?,
@@ -118,7 +137,8 @@ impl RecordCopier<'_> {
     }
 
     fn queue(&mut self, copy: LogCopy) {
-        self.ready.insert((copy.time, copy.steps, copy.partition), copy);
+        let priority = Priority { last_batch_time: copy.time, steps: copy.steps, partition: copy.partition };
+        self.ready.insert(priority, copy);
     }
 
     fn begin_step(&mut self, copy: LogCopy) -> Result<(), BackupError> {
@@ -155,7 +175,8 @@ impl RecordCopier<'_> {
     /// Retries a copy with newer metadata, or gives it up after the client's timeout.
     fn stall(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
         let now = self.client.now();
-        if now.saturating_since(*copy.failing_since.get_or_insert(now)) < self.client.patience() {
+        let failing_since = *copy.failing_since.get_or_insert(now);
+        if now.saturating_since(failing_since) < self.client.patience() {
             self.stalled.push(copy);
             return Ok(());
         }
@@ -165,8 +186,9 @@ impl RecordCopier<'_> {
     }
 
     fn record_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
-        let mut damaged =
-            copy.lost.into_iter().map(|offsets| Gap::damaged(&self.metadata, copy.partition, offsets));
-        damaged.try_for_each(|gap| self.on_gap.record(&mut self.gaps, gap))
+        for offsets in copy.lost {
+            self.on_gap.record(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;
+        }
+        Ok(())
     }
 }

@@ -46,11 +46,13 @@ impl Export<'_> {
                 Ok(address) => address,
                 Err(error) => break error,
             };
-            let outcome =
-                request_if_supported(client, &address, request.clone()).await.unwrap_or_else(|| {
+            let outcome = match request_if_supported(client, &address, request.clone()).await {
+                Some(outcome) => outcome,
+                None => {
                     outdated = Some(address.clone());
                     Err(Failure::Refused("it does not support backups".to_owned()))
-                });
+                }
+            };
             let next = call.answered(client.now(), &address, outcome, &mut client.nodes());
             match next {
                 Next::Done(Ok(reply)) => {
@@ -70,10 +72,12 @@ impl Export<'_> {
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
-        let outdated = outdated.filter(|_| {
-            matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted)
-        });
-        Err(outdated.map_or(error, |address| ClientError::NotUpgraded(format!("{address} {advice}"))).into())
+        let may_be_due_to_version =
+            matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted);
+        if may_be_due_to_version && let Some(address) = outdated {
+            return Err(ClientError::NotUpgraded(format!("{address} {advice}")).into());
+        }
+        Err(error.into())
     }
 
     /// Copies the snapshot, the entries and the database.
@@ -91,14 +95,19 @@ impl Export<'_> {
                 StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
                 StatePart::Entries(entries) => BackupFrame::Entries(entries),
                 StatePart::Database(bytes) => {
-                    head.take().iter().try_for_each(|head| output.writer.put(head))?;
+                    if let Some(head) = head.take() {
+                        output.writer.put(&head)?;
+                    }
                     BackupFrame::Database(bytes)
                 }
             };
             output.writer.put(&frame)?;
             output.flush().await?;
         }
-        Ok(head.iter().try_for_each(|head| output.writer.put(head))?)
+        if let Some(head) = head {
+            output.writer.put(&head)?;
+        }
+        Ok(())
     }
 
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
@@ -138,7 +147,9 @@ impl Export<'_> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => (error.to_string(), RETRY_TIMEOUT),
             };
-            if self.client.now() >= *deadline.get_or_insert(self.client.now() + timeout) {
+            let now = self.client.now();
+            let deadline = *deadline.get_or_insert(self.client.now() + timeout);
+            if now >= deadline {
                 return Err(reason);
             }
             self.client.sleep(RETRY_DELAY).await;
@@ -155,12 +166,13 @@ async fn request_if_supported(
     let timeout = ATTEMPT_TIMEOUT.min(client.patience());
     // A node that reports no health would pass an unknown request to its state machine.
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
-        Ok(reply @ Reply::Answer { .. }) => drop(Health::of_reply(&reply)?),
+        Ok(reply @ Reply::Answer { .. }) if Health::of_reply(&reply).is_none() => return None,
+        Ok(Reply::Answer { .. }) => {}
         failed => return Some(failed),
     }
     match client.attempt(address, request, timeout).await {
-        Ok(reply @ Reply::Answer { .. }) => reply.exported().map(|_| Ok(reply)),
-        failed => Some(failed),
+        Ok(reply @ Reply::Answer { .. }) if reply.exported().is_none() => None,
+        outcome => Some(outcome),
     }
 }
 
