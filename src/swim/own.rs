@@ -64,7 +64,7 @@ impl LocalMember {
             address: config.address,
             boot: config.boot,
             zone: config.zone,
-            metadata_version: u32::from(has_metadata),
+            metadata_version: if has_metadata { 1 } else { 0 },
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
         LocalMember { record, stale_answered_at: None, conflict_reported_at: None, duplicate: None }
