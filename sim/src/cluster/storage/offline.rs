@@ -65,7 +65,8 @@ pub fn power_loss() -> (Cut, Stream) {
 ///
 /// The error that the operator gets.
 pub fn copy(
-    (storage, machine): (&mut dyn Storage, &mut dyn StateMachine),
+    storage: &mut dyn Storage,
+    machine: &mut dyn StateMachine,
     owner: &Owner,
     durable: Durable,
 ) -> Result<OfflineBackup, BackupError> {
@@ -87,7 +88,8 @@ pub fn copy(
 /// The error that the operator gets.
 pub fn restore(
     owner: &Owner,
-    (copy, database): (&OfflineBackup, Option<&Stored>),
+    copy: &OfflineBackup,
+    database: Option<&Stored>,
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<Held, BackupError> {

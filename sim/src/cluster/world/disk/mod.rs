@@ -155,10 +155,9 @@ impl NodeDisk {
     ) -> Result<OfflineBackup, BackupError> {
         let durable = self.read_all(owner)?;
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::copy((disk.as_mut(), machine), owner, durable),
+            LogDisk::Batches(disk) => offline::copy(disk.as_mut(), machine, owner, durable),
             LogDisk::Stored(disk) => {
-                let copy =
-                    offline::copy((disk.medium.open_offline(owner)?.as_mut(), machine), owner, durable);
+                let copy = offline::copy(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
                 disk.end_command(copy)
             }
         }
@@ -175,10 +174,10 @@ impl NodeDisk {
         self.empty_log();
         match &mut self.log {
             LogDisk::Batches(disk) => {
-                offline::restore(owner, (copy, database), wall, |backup| backup.restore(disk.as_mut()))
+                offline::restore(owner, copy, database, wall, |backup| backup.restore(disk.as_mut()))
             }
             LogDisk::Stored(disk) => {
-                let held = offline::restore(owner, (copy, database), wall, |backup| {
+                let held = offline::restore(owner, copy, database, wall, |backup| {
                     disk.medium.restore(owner, backup)
                 });
                 disk.end_command(held)

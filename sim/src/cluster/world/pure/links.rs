@@ -310,7 +310,7 @@ mod tests {
 
     fn of_raft(body: Body) -> LinkMessage {
         let message = raft::Message { to: NodeId::new(2).unwrap(), term: Term::new(1), body };
-        LinkMessage::Message(Envelope { sender: 1, receiver: 2, stamp: None }, Message::Raft(message))
+        LinkMessage::Message(Envelope { sender: 1, receiver: 2, lineage: None }, Message::Raft(message))
     }
 
     /// Returns a message that takes a little more than 400 ms at 1 Mbit/s.
