@@ -243,7 +243,8 @@ impl World {
             return Reply::Done { at: Position::default(), answer: Bytes::new() };
         };
         self.session = self.session.next();
-        self.lifetimes.insert(self.session, lifetime.clamp(LIFETIMES.0, LIFETIMES.1));
+        let (shortest, longest) = LIFETIMES;
+        self.lifetimes.insert(self.session, lifetime.clamp(shortest, longest));
         Reply::Opened { session: self.session }
     }
 

@@ -72,7 +72,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         sessions: BTreeSet::new(),
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
-        partitions: (0..).zip(0..partitions).map(|(number, _)| (number, Partition::default())).collect(),
+        partitions: (0..saturating_u32(partitions)).map(|number| (number, Partition::default())).collect(),
         members: SortedMap::new(),
         done: BTreeSet::new(),
         may_repeat: BTreeSet::new(),

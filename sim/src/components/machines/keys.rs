@@ -125,7 +125,7 @@ impl Keys {
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
         self.last_session_end = at;
-        self.model.session_ended(at, session);
+        self.model.on_session_end(at, session);
     }
 
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut Counts) {

@@ -34,8 +34,11 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
         Message::Beat(beat) => beat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
         Message::Alterations(all) if rng.chance(1, 2) => *all = vec![all[0].clone(); 50],
         Message::Alterations(all) => all[0].leader = node_id(STRANGER),
-        Message::Forwards { wanted, .. } if wanted[0].0.number == 0 => {
-            wanted[0].1 = Proposal::Command("no sender".into())
+        Message::Forwards { wanted, .. } => {
+            let (call, proposal) = &mut wanted[0];
+            if call.number == 0 {
+                *proposal = Proposal::Command("no sender".into());
+            }
         }
         Message::Forward { call, proposal, .. } if call.boot == BootId::new(1) => {
             // This copy is of an earlier process, and may come before or after the first call of the present one.

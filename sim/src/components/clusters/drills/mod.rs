@@ -4,7 +4,7 @@
 //! sometimes has a real disaster. Superseded nodes are resumed.
 //!
 //! ```text
-//!   operator ─► site: production and the test systems ─► places: has a member's place been taken? ─► the rule
+//!   operator ─► site: production and the test systems ─► takeover: has a member's place been taken? ─► the rule
 //! ```
 //!
 //! The rule: *a cluster in which no member's place has been taken loses neither availability nor a member.* Conversely, the

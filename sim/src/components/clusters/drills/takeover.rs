@@ -1,4 +1,6 @@
-//! Knows from the hosts themselves whether a later generation has taken the place of a member of production.
+//! Detects a takeover: a later generation has the address or the ID of a member of production that is not running.
+//!
+//! It inspects the hosts directly, so it does not depend on what the nodes believe.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ pub(super) struct TakeoverModel {
     /// The directory of the last leader. For a moment after a move, it still lists the former address.
     directory: Directory,
     observed_at: Instant,
-    /// Whether a place has been taken since the operator last repaired production.
+    /// Whether there was a takeover since the operator last repaired production.
     pub(super) has_takeover: bool,
 }
 

@@ -291,8 +291,7 @@ impl Fixture {
     /// Runs rounds in which all nodes except the `idle` ones apply metadata, sync and fetch, until nothing changes.
     pub(super) fn run_rounds_without(&mut self, idle: &[u64]) {
         for _ in 0..ROUNDS {
-            let places = 0..self.world.hosts.len();
-            let nodes = places.map(|host_index| self.world.hosts[host_index].node.value());
+            let nodes = self.world.hosts.iter().map(|host| host.node.value());
             let busy: Vec<u64> = nodes.filter(|node| !idle.contains(node)).collect();
             for node in busy {
                 if !self.without_metadata.contains(&node) {

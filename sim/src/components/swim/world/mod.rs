@@ -114,9 +114,9 @@ pub struct World {
     /// Datagrams per million in which the sender corrupts one bit.
     pub forges_ppm: u64,
     has_forged: bool,
-    /// Events reported by members, as far as `keeps` selects them.
+    /// Events reported by members, as far as the filter below selects them.
     pub told: Vec<ReportedEvent>,
-    /// Selects the events to keep in `told`; none by default. After a partition, ten thousand members report fifty
+    /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
     /// million events.
     pub keeps: fn(&Event) -> bool,
     /// Time of the first ping to a crashed member (first index) from each other member (second index).
