@@ -59,7 +59,7 @@ impl Replica {
     /// Returns the leader and a fetch that only asks where the leader's log starts.
     ///
     /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
-    /// records, and notes only the follower's start.
+    /// records, and stores only the follower's start.
     pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
         Some((leader, self.fetch_of_start(epoch)))

@@ -274,7 +274,8 @@ impl Replica {
             return Some(Answer::OutOfRange { start });
         }
         if let Some(last) = fetch.last_epoch {
-            let (Some(epoch), end) = self.epochs.end_of(last, self.log.end) else {
+            let (epoch, end) = self.epochs.end_of(last, self.log.end);
+            let Some(epoch) = epoch else {
                 // Only later epochs are left in this log. The follower's records before them may differ from those that
                 // were here, and there is nothing left to compare them with.
                 return Some(Answer::OutOfRange { start });

@@ -204,7 +204,7 @@ impl Mailboxes {
         self.questions.get(&request).copied()
     }
 
-    /// Returns the mailbox of a question, unless it was dropped, and notes that it changes.
+    /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
     fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
         let mailbox =
             self.by_session.get_mut(&origin.session).filter(|mailbox| mailbox.number() == origin.mailbox)?;
