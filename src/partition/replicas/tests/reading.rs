@@ -116,7 +116,7 @@ fn lagging_follower_catches_up_in_bounded_responses() {
     }
     world.run();
     world.restart(3);
-    let mut limit = 0;
+    let mut in_flight_max = 0;
     loop {
         for node in NODES.map(id) {
             world.drain(node);
@@ -127,12 +127,12 @@ fn lagging_follower_catches_up_in_bounded_responses() {
             }
             Message::Fetched(_) | Message::Fetch(_) => 0,
         };
-        limit = limit.max(world.messages.iter().map(records).sum());
+        in_flight_max = in_flight_max.max(world.messages.iter().map(records).sum());
         if !world.step() {
             break;
         }
     }
-    assert!((1..6).contains(&limit), "{limit} batches are in flight at a time");
+    assert!((1..6).contains(&in_flight_max), "{in_flight_max} batches are in flight at a time");
     world.sleep(2_000);
     assert!(led_by_first().all(|number| world.in_sync(number) == 3));
 }
